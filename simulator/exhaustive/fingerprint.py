@@ -12,7 +12,7 @@ from collections import OrderedDict, deque
 from collections.abc import Callable, Iterable, Mapping
 from typing import Any
 
-from holdfast._insides.strands import Strand
+from holdfast._insides.threads_and_tasks import ThreadOrTask
 from holdfast.core.contention.local_queue import LocalQueues
 from holdfast.core.renewal.pacer import Pacer
 from holdfast.core.renewal.schedule import RenewalSchedule
@@ -45,7 +45,7 @@ _PARTS: dict[type, Callable[[Any], Iterable[object]]] = {
     types.CodeType: lambda value: [value.co_qualname, value.co_firstlineno],
     types.MethodType: lambda value: [value.__func__, value.__self__],
     weakref.ReferenceType: lambda value: [value()],
-    Strand: lambda value: (),
+    ThreadOrTask: lambda value: (),
     Pacer: lambda value: [list(value._slots), value._waiting, value._is_held_back, value._is_closed],
     RenewalSchedule: lambda value: [(at, claims) for at, _, claims in sorted(value._heap)],
 }

@@ -7,7 +7,7 @@ from contextvars import Context
 from dataclasses import dataclass
 from typing import Any
 
-from holdfast._insides.strands import Strand
+from holdfast._insides.threads_and_tasks import ThreadOrTask
 from holdfast.contract import Deliver, Request
 from holdfast.errors import OutcomeUnknown, Unavailable
 from holdfast.model import NEVER_S, Signal
@@ -48,7 +48,7 @@ class Task:
 
     coroutine: Coroutine[Any, Any, None]
     side: str
-    strand: Strand
+    thread_or_task: ThreadOrTask
     wait: Wait | None = None
 
 
@@ -67,7 +67,7 @@ class ChosenRuntime:
         self.sent: list[tuple[int, Any]] = []
         self.stalled: set[str] = set()
         self.deliver: Deliver | None = None
-        self.running = self.main = Strand(self)
+        self.running = self.main = ThreadOrTask(self)
         self.is_closed = False
 
     def run(self) -> None:
@@ -83,7 +83,7 @@ class ChosenRuntime:
         return task.side not in self.stalled and (wait is None or bool(wait.box.items) or wait.until <= self.time)
 
     def resume(self, task: Task, error: BaseException | None = None) -> None:
-        self.running = task.strand
+        self.running = task.thread_or_task
         try:
             task.wait = task.coroutine.send(None) if error is None else task.coroutine.throw(error)
         except StopIteration:
@@ -115,7 +115,7 @@ class ChosenRuntime:
     def mutex(self) -> contextlib.nullcontext[None]:
         return contextlib.nullcontext()
 
-    def strand(self) -> Strand:
+    def thread_or_task(self) -> ThreadOrTask:
         return self.running
 
     def mailbox(self) -> Box:

@@ -9,7 +9,7 @@ from collections.abc import Coroutine
 from dataclasses import dataclass
 from typing import Any
 
-from holdfast._insides.strands import Strand
+from holdfast._insides.threads_and_tasks import ThreadOrTask
 from holdfast.aio.lease import Lease, StickyLease
 from holdfast.core.claim_state import ClaimState
 from holdfast.core.locks import lease as leases
@@ -28,7 +28,7 @@ class Caller:
     """One task of the application, which acquires the lock once."""
 
     name: str
-    strand: Strand
+    thread_or_task: ThreadOrTask
     lease: Lease | None = None
     has_released: bool = False
 
@@ -56,7 +56,7 @@ class SharedClient(Client):
             self.join()
 
     def join(self) -> None:
-        self.callers.append(caller := Caller(f"caller {len(self.callers) + 1}", Strand(self)))
+        self.callers.append(caller := Caller(f"caller {len(self.callers) + 1}", ThreadOrTask(self)))
         self._run_as(caller, self._acquire_sticky(caller) if self.program.sticky else self._acquire(caller))
 
     def release(self) -> None:
@@ -75,7 +75,7 @@ class SharedClient(Client):
             with contextlib.suppress(HoldfastError, Interrupt):
                 await work
 
-        self.runtime.tasks.append(task := Task(call(), caller.name, caller.strand))
+        self.runtime.tasks.append(task := Task(call(), caller.name, caller.thread_or_task))
         self.runtime.resume(task)
         self._hold_back_woken()
 

@@ -73,14 +73,14 @@ class Interrupter:
         if step.disturbance.kind == "cancel":
             cast(Task, asyncio.current_task()).on_await = self._on_await(cast(Task, asyncio.current_task()))
         else:
-            strand = self._scheduler.current
-            strand.on_call, strand.on_wait = self._watch, self._on_wait
+            scheduled = self._scheduler.current
+            scheduled.on_call, scheduled.on_wait = self._watch, self._on_wait
             self._watch()
 
     def disarm(self) -> None:
         if self._armed is not None and not self._is_handling:
-            strand = self._scheduler.current
-            self._armed = strand.on_call = strand.on_wait = None
+            scheduled = self._scheduler.current
+            self._armed = scheduled.on_call = scheduled.on_wait = None
             sys.setprofile(None)
 
     def _due(self) -> Disturbance | None:

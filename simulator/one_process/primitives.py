@@ -175,7 +175,7 @@ def activate(scheduler: Scheduler, seed: int) -> None:
     def start_bare(function: Callable[..., object], args: tuple[Any, ...]) -> None:
         threading.Thread(target=function, args=args, name="bare-thread", daemon=True).start()
 
-    sys.modules["holdfast._insides.strands"]._local = Local()  # type: ignore[attr-defined]
+    sys.modules["holdfast._insides.threads_and_tasks"]._local = Local()  # type: ignore[attr-defined]
     chance = random.Random(seed)
     for owner, name, virtual in (
         (threading.Thread, "__init__", init),

@@ -38,7 +38,7 @@ def place_of(frame: FrameType | None, *, callers: int = 0) -> str:
     return f"{place}, from {place_of(frame.f_back, callers=callers - 1)}" if callers else place
 
 
-class Strand:
+class ScheduledThread:
     """A thread as the scheduler sees it."""
 
     def __init__(self, name: str, thread: threading.Thread) -> None:
@@ -58,10 +58,10 @@ class Scheduler:
 
     def __init__(self, plan: Plan, finish: Callable[[Outcome], NoReturn]) -> None:
         self.now = 0.0
-        self.current = Strand("main", threading.current_thread())
+        self.current = ScheduledThread("main", threading.current_thread())
         self.may_switch = False
         self._finish = finish
-        self._waiting: list[Strand] = []
+        self._waiting: list[ScheduledThread] = []
         self._ended: list[threading.Thread] = []
         self._timers: list[tuple[float, int, Callable[[], object]]] = []
         self._order = itertools.count()
@@ -88,12 +88,12 @@ class Scheduler:
     @contextlib.contextmanager
     def quiet(self) -> Iterator[None]:
         """Let the finder itself call holdfast, without switches and interruptions."""
-        strand = self.current
-        before, strand.is_quiet = strand.is_quiet, True
+        scheduled = self.current
+        before, scheduled.is_quiet = scheduled.is_quiet, True
         try:
             yield
         finally:
-            strand.is_quiet = before
+            scheduled.is_quiet = before
 
     def later(self, delay_s: float, action: Callable[[], object]) -> None:
         heapq.heappush(self._timers, (self.now + delay_s, next(self._order), action))
@@ -113,14 +113,14 @@ class Scheduler:
         self._block(bool, self.now + delay_s)
 
     def _block(self, is_ready: Callable[[], object], until: float) -> None:
-        strand = self.current
-        strand.is_ready, strand.wake_at = is_ready, until
-        self._waiting.append(strand)
+        scheduled = self.current
+        scheduled.is_ready, scheduled.wake_at = is_ready, until
+        self._waiting.append(scheduled)
         self._hand_over()
-        self._take_over(strand)
+        self._take_over(scheduled)
 
-    def _take_over(self, strand: Strand) -> None:
-        strand.baton.acquire()
+    def _take_over(self, scheduled: ScheduledThread) -> None:
+        scheduled.baton.acquire()
         # Otherwise `threading.enumerate` would depend on how quickly a thread dies.
         while self._ended:
             _join(self._ended.pop())
@@ -132,14 +132,14 @@ class Scheduler:
         self.current = following
         following.baton.release()
 
-    def _next(self) -> Strand:
+    def _next(self) -> ScheduledThread:
         """Return the thread that has waited longest among those that can run. Let time pass until there is one."""
         while True:
             while self._timers and self._timers[0][0] <= self.now:
                 heapq.heappop(self._timers)[2]()
-            for strand in self._waiting:
-                if strand.wake_at <= self.now or strand.is_ready():
-                    return strand
+            for scheduled in self._waiting:
+                if scheduled.wake_at <= self.now or scheduled.is_ready():
+                    return scheduled
             then = min([one.wake_at for one in self._waiting] + [one[0] for one in self._timers[:1]])
             if then > LONGEST_S:
                 self._hang("the program does not end")
@@ -147,29 +147,29 @@ class Scheduler:
 
     def _hang(self, why: str) -> NoReturn:
         frames = sys._current_frames()
-        strands = dict.fromkeys([*self._waiting, self.current])
-        places = [f"{one.name} is at {place_of(frames.get(one.thread.ident or 0), callers=1)}" for one in strands]
+        threads = dict.fromkeys([*self._waiting, self.current])
+        places = [f"{one.name} is at {place_of(frames.get(one.thread.ident or 0), callers=1)}" for one in threads]
         self.end(Check.NO_HANG, f"{why}: {'; '.join(places)}")
 
     def start(self, thread: threading.Thread) -> None:
         """Start a thread, which runs when it gets its turn."""
-        strand, run = Strand(self.unique(thread.name.partition(" ")[0]), thread), thread.run
+        scheduled, run = ScheduledThread(self.unique(thread.name.partition(" ")[0]), thread), thread.run
 
         def in_turn() -> None:
-            self._take_over(strand)
+            self._take_over(scheduled)
             self.trace()
             try:
                 run()
             except BaseException:
                 threading.excepthook(threading.ExceptHookArgs((*sys.exc_info(), thread)))
-            strand.local_values.clear()  # their finalizers are holdfast's code, and must run in this thread's turn
+            scheduled.local_values.clear()  # their finalizers are holdfast's code, and must run in this thread's turn
             sys.settrace(None)
             del thread.run
             self._ended.append(thread)
             self._hand_over()
 
         thread.run = in_turn  # type: ignore[method-assign]
-        self._waiting.append(strand)
+        self._waiting.append(scheduled)
         _start(thread)
 
     def is_alive(self, thread: threading.Thread) -> bool:
@@ -182,11 +182,11 @@ class Scheduler:
         sys.settrace(self._on_call)
 
     def _on_call(self, frame: FrameType, event: str, _: object) -> Any:
-        strand = self.current
-        if strand.is_quiet or not frame.f_code.co_filename.startswith(LIBRARY):
+        scheduled = self.current
+        if scheduled.is_quiet or not frame.f_code.co_filename.startswith(LIBRARY):
             return None
-        if strand.on_call is not None:
-            strand.on_call()
+        if scheduled.on_call is not None:
+            scheduled.on_call()
         return self._on_line
 
     def _on_line(self, frame: FrameType, event: str, _: object) -> Any:

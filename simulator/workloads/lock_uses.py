@@ -112,7 +112,7 @@ class Use:
 
         async def work(use: Use, name: str) -> str:
             key = use._lock()._spec.key
-            lease = next(reversed(host.session.held_leases.by_key[key][host.runtime.strand()])).lease
+            lease = next(reversed(host.session.held_leases.by_key[key][host.runtime.thread_or_task()])).lease
             expect(host, lease, "a decorated function holds the lock that its argument names")
             with use.attempt.holding(cast(LeaseBase, lease)) as held:
                 await use._work(held)

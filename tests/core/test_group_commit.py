@@ -166,8 +166,8 @@ def test_a_caller_and_its_batch_can_take_it_off_the_list_at_the_same_moment(proc
     other_thread = [call.leave]
 
     class SwitchesThreads(dict):
-        def get(self, strand):
-            found = super().get(strand)
+        def get(self, thread_or_task):
+            found = super().get(thread_or_task)
             if other_thread:
                 other_thread.pop()()
             return found

@@ -105,14 +105,14 @@ def test_a_job_is_not_called_with_a_lease_that_has_expired_since_the_election(st
     assert job.began == [TTL_S + JITTER]
 
 
-def test_only_a_blocking_run_calls_the_job_in_the_strand_of_its_caller(stage):
+def test_only_a_blocking_run_calls_the_job_in_the_thread_of_its_caller(stage):
     """Ctrl-C has to reach a blocking job, and a loss must not cancel the task that waits for an async one."""
 
     async def report(leadership):
-        return stage.strand()
+        return stage.thread_or_task()
 
     caller = stage.finish(stage.start(Job(stage, (0, report)).run()))
-    assert (caller.result is caller.strand) == stage.blocks
+    assert (caller.result is caller.thread_or_task) == stage.blocks
 
 
 # -- Pauses

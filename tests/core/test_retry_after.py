@@ -18,7 +18,7 @@ class Callers:
 
     def __init__(self) -> None:
         self.now = 0.0
-        self.waiters = Waiters(strand=object, now=lambda: self.now)
+        self.waiters = Waiters(thread_or_task=object, now=lambda: self.now)
 
     def call(self, name: str = "x") -> ListedCall:
         return ListedCall(self.waiters, Turnstile("lock", name, 1), 1, max_waiters=1)

@@ -125,7 +125,7 @@ def test_the_work_of_refusing_a_burst_of_readers_grows_only_with_its_size(monkey
         return is_stopped(call)
 
     monkeypatch.setattr(ListedCall, "is_stopped", property(count_look))
-    waiters = Waiters(strand=object, now=lambda: 0.0)
+    waiters = Waiters(thread_or_task=object, now=lambda: 0.0)
     turnstile = Turnstile("rwlock", "x", UNBOUNDED)
     readers = [ListedCall(waiters, turnstile, 1, max_waiters=3).join() for _ in range(300)]
     for reader in readers:  # all have asked the engine before its first answer says that a writer has the lock
@@ -149,7 +149,7 @@ def test_a_waiter_that_wakes_while_it_is_refused_does_not_fail_the_refusing_thre
         def mailbox(self, mailbox):
             self.sleeps_on = mailbox
 
-    waiters = Waiters(strand=object, now=lambda: 0.0)
+    waiters = Waiters(thread_or_task=object, now=lambda: 0.0)
     turnstile = Turnstile("lock", "x", 1)
     older = ListedCall(waiters, turnstile, 1, max_waiters=1).join()
     newer = Waking(waiters, turnstile, 1, max_waiters=1).join()

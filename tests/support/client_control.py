@@ -23,5 +23,5 @@ def owes_a_leave(client: Any) -> bool:
 
 def is_any_held(client: Any) -> bool:
     """Return whether a client still records an acquisition whose lease or block has not ended."""
-    by_strand = client.session.held_leases.by_key.values()
-    return any(one.lease is not None for strands in by_strand for some in strands.values() for one in some)
+    by_holder = client.session.held_leases.by_key.values()
+    return any(one.lease is not None for holders in by_holder for some in holders.values() for one in some)

@@ -11,7 +11,7 @@ from collections.abc import Callable, Coroutine, Sequence
 from contextvars import Context
 from typing import Any, NamedTuple
 
-from holdfast._insides.strands import Strand
+from holdfast._insides.threads_and_tasks import ThreadOrTask
 from holdfast._runtime.threads import drive
 from holdfast.contract import Deliver, Request
 from holdfast.core.session import Session
@@ -88,7 +88,7 @@ class Runtime:
         self.events: list[Event] = []
         self._link = MemoryLink(self.engine)
         self._link.inbox = self.inbox
-        self._strand = Strand(self)
+        self._thread_or_task = ThreadOrTask(self)
         self.session = Session(self.engine, self, patience_s=5.0, owner="test", hooks=(self.events.append,))
         self.hears = True  # whether this client receives the engine's signals
         self._plans: list[tuple[float, int, Callable[[], object]]] = []
@@ -161,8 +161,8 @@ class Runtime:
     def mutex(self) -> threading.Lock:
         return threading.Lock()
 
-    def strand(self) -> Strand:
-        return self._strand
+    def thread_or_task(self) -> ThreadOrTask:
+        return self._thread_or_task
 
     def mailbox(self) -> Box:
         return Box()

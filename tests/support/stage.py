@@ -11,7 +11,7 @@ import types
 from collections.abc import Callable
 from typing import Any, NamedTuple
 
-from holdfast._insides.strands import Strand
+from holdfast._insides.threads_and_tasks import ThreadOrTask
 from holdfast.continuity import Continuity
 from holdfast.core.claim_state import ClaimState
 from holdfast.core.contention.shared_requests import SharedSnapshots, SharedTries
@@ -62,7 +62,7 @@ class Task:
     def __init__(self, protocol: Any, name: str) -> None:
         self.protocol = protocol
         self.name = name
-        self.strand = Strand(self)
+        self.thread_or_task = ThreadOrTask(self)
         self.mailbox = Box()
         self.wake_at = -NEVER_S
         self.result: Any = None
@@ -126,7 +126,7 @@ class Stage:
         self.continuity = self.engine.continuity = Continuity(self.now)
         self._link = MemoryLink(self.engine)
         self._link.inbox = self.inbox
-        self._strand = Strand(self)
+        self._thread_or_task = ThreadOrTask(self)
         self._is_closed = False
         self.session = Session(self.engine, self, patience_s=5.0, owner="test", hooks=(self._note,))
         self.registry = self.session.registry
@@ -182,8 +182,8 @@ class Stage:
         raise AssertionError("a task spins")
 
     def _step(self, task: Task, interrupt: BaseException | None = None) -> None:
-        outer = self._strand
-        self._strand = task.strand
+        outer = self._thread_or_task
+        self._thread_or_task = task.thread_or_task
         try:
             task.mailbox, task.wake_at = task.protocol.throw(interrupt) if interrupt else task.protocol.send(None)
             return
@@ -196,7 +196,7 @@ class Stage:
                 raise
             task.error = error
         finally:
-            self._strand = outer
+            self._thread_or_task = outer
         task.ended_at = since_start(self.time)
         self.tasks.remove(task)
 
@@ -279,8 +279,8 @@ class Stage:
     def random(self) -> float:
         return 0.5
 
-    def strand(self) -> Strand:
-        return self._strand
+    def thread_or_task(self) -> ThreadOrTask:
+        return self._thread_or_task
 
     @types.coroutine
     def wait_signal(self, mailbox: Box, deadline: float):

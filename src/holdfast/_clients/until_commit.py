@@ -16,7 +16,7 @@ from collections.abc import Callable, Generator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from typing import Protocol, cast
 
-from .._insides.strands import Strand
+from .._insides.threads_and_tasks import ThreadOrTask
 from .._orms.django_transactions import django_connections
 from .._orms.django_use import OtherTransaction, OwnTransaction, StartingPoint
 from .._util.messages import get_logger
@@ -44,7 +44,7 @@ class TransactionRule:
 
     def refuse_other_client(self, session: Session, spec: LockSpec, timeout_s: float | None, *, in_block: bool) -> None:
         """Raise `Misuse` if the caller would wait for a lock that its transaction keeps through another client."""
-        hold = _hold_on(session, spec.turnstile, session.held_leases.strand())
+        hold = _hold_on(session, spec.turnstile, session.held_leases.thread_or_task())
         if hold is None or hold.keeper._session.held_leases is session.held_leases:
             return
         if not in_block and timeout_s == 0:
@@ -81,11 +81,11 @@ class TransactionRule:
     def follow(self, lease: LeaseBase, spec: LockSpec, *, always: bool = False) -> None:
         """Put a new lease under the rule, if its lock is exclusive. With ``always``, any open transaction keeps it."""
         session = lease._session
-        strand = session.held_leases.strand()
-        if len(lease._shares) > 1 and (hold := _hold_of(lease, strand)) is not None:
+        thread_or_task = session.held_leases.thread_or_task()
+        if len(lease._shares) > 1 and (hold := _hold_of(lease, thread_or_task)) is not None:
             hold.lend_to(lease, spec)
         if spec.is_exclusive and spec.transaction:
-            lease._follower = _LeaseFollower(spec.key, strand, StartingPoint(counts_all=always))
+            lease._follower = _LeaseFollower(spec.key, thread_or_task, StartingPoint(counts_all=always))
 
     def follow_attached(self, lease: LeaseBase) -> None:
         """Put a lease from another process under the rule, if it is that of a mutex or a write lock."""
@@ -102,13 +102,13 @@ class TransactionRule:
     def put_off(self, session: Session, close: Callable[[], None]) -> bool:
         """Have ``close`` called once the caller's transactions keep no lock of ``session``. Return False if none do."""
         held = session.held_leases
-        strand = held.strand()
+        thread_or_task = held.thread_or_task()
         # Closing also ends the leases that the caller has not released.
         for key in [*held.by_key]:
-            for acquisition in held.acquisitions_by(key, strand):
+            for acquisition in held.acquisitions_by(key, thread_or_task):
                 if isinstance(lease := acquisition.lease, LeaseBase) and lease._follower is not None:
                     lease._follower.before_release(lease)
-        own = [hold for (holder, _, _), hold in [*_holds.items()] if holder is strand]
+        own = [hold for (holder, _, _), hold in [*_holds.items()] if holder is thread_or_task]
         keeping = [hold for hold in own if hold.keeper._session is session and hold.is_keeping]
         left = {id(hold) for hold in keeping}
 
@@ -126,13 +126,13 @@ RULE = TransactionRule()
 
 
 class _LeaseFollower:
-    """The `Follower` of one lease, which ``strand`` has acquired at ``start``."""
+    """The `Follower` of one lease, which ``thread_or_task`` has acquired at ``start``."""
 
-    __slots__ = ("_key", "_start", "_strand")
+    __slots__ = ("_key", "_start", "_thread_or_task")
 
-    def __init__(self, key: str, strand: Strand, start: StartingPoint) -> None:
+    def __init__(self, key: str, thread_or_task: ThreadOrTask, start: StartingPoint) -> None:
         self._key = key
-        self._strand = strand
+        self._thread_or_task = thread_or_task
         self._start = start
 
     def before_release(self, holder: LeaseBase) -> None:
@@ -155,13 +155,13 @@ class _LeaseFollower:
             return False
         for other in others:
             # Each has a hold of its own, since one may end before the next is counted.
-            _Hold(lease).begin([other], self._key, self._strand)
+            _Hold(lease).begin([other], self._key, self._thread_or_task)
         if own:
-            strand = lease._session.held_leases.strand()
-            if (hold := _hold_of(lease, strand)) is not None:
+            thread_or_task = lease._session.held_leases.thread_or_task()
+            if (hold := _hold_of(lease, thread_or_task)) is not None:
                 hold.wait_for(own)  # one keeper is enough, and a loop would pile them up
             else:
-                _Hold(lease).begin(own, self._key, strand)
+                _Hold(lease).begin(own, self._key, thread_or_task)
         return True
 
 
@@ -210,8 +210,10 @@ class _Hold:
     def is_keeping(self) -> bool:
         return id(self.keeper) in self.keeper._shares and self.keeper._is_valid
 
-    def begin(self, transactions: Sequence[OwnTransaction | OtherTransaction], key: str, strand: Strand) -> None:
-        """Keep the lock for these transactions of ``strand``. The caller's lease must still have its share."""
+    def begin(
+        self, transactions: Sequence[OwnTransaction | OtherTransaction], key: str, thread_or_task: ThreadOrTask
+    ) -> None:
+        """Keep the lock for these transactions of ``thread_or_task``. The caller's lease must still have its share."""
         keeper = self.keeper
         session = keeper._session
         shares = keeper._shares
@@ -222,8 +224,8 @@ class _Hold:
         if self._has_ended:  # another thread's transaction has ended, perhaps before the share was there
             keeper._give_up()
             return
-        session.held_leases.lend(key, keeper, self, "block", strand)
-        _holds[strand, session.engine.identity, turnstile.address] = self
+        session.held_leases.lend(key, keeper, self, "block", thread_or_task)
+        _holds[thread_or_task, session.engine.identity, turnstile.address] = self
 
     def wait_for(self, transactions: Sequence[OwnTransaction | OtherTransaction]) -> None:
         for transaction in transactions:
@@ -294,17 +296,17 @@ class _Part:
         self._hold.end(self)
 
 
-_holds: weakref.WeakValueDictionary[tuple[Strand, str, str], _Hold] = weakref.WeakValueDictionary()
+_holds: weakref.WeakValueDictionary[tuple[ThreadOrTask, str, str], _Hold] = weakref.WeakValueDictionary()
 """The holds of all clients, by thread, engine and lock. Only the callbacks of its transactions keep a hold alive."""
 
 
-def _hold_on(session: Session, turnstile: Turnstile, strand: Strand) -> _Hold | None:
-    """Return the hold by which the transactions of ``strand`` keep a lock, through any client of this engine."""
-    hold = _holds.get((strand, session.engine.identity, turnstile.address))
+def _hold_on(session: Session, turnstile: Turnstile, thread_or_task: ThreadOrTask) -> _Hold | None:
+    """Return the hold by which the transactions of ``thread_or_task`` keep a lock, through any client of the engine."""
+    hold = _holds.get((thread_or_task, session.engine.identity, turnstile.address))
     return hold if hold is not None and hold.is_keeping else None
 
 
-def _hold_of(lease: LeaseBase, strand: Strand) -> _Hold | None:
-    """Return the hold by which the transactions of ``strand`` keep the claim of ``lease``."""
-    hold = _hold_on(lease._session, lease._claim_state.turnstile, strand)
+def _hold_of(lease: LeaseBase, thread_or_task: ThreadOrTask) -> _Hold | None:
+    """Return the hold by which the transactions of ``thread_or_task`` keep the claim of ``lease``."""
+    hold = _hold_on(lease._session, lease._claim_state.turnstile, thread_or_task)
     return hold if hold is not None and hold.keeper._shares is lease._shares else None

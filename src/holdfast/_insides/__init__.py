@@ -19,7 +19,7 @@ The interpreter:
   Buys: a client knows whether another thread can release or still uses a lease; the clock of `holdfast.testing` knows
   which threads are blocked.
   Fallback: variables that cannot be read are skipped.
-- `strands` asks asyncio for its running loop, and reads the frame of a trio task.
+- `threads_and_tasks` asks asyncio for its running loop, and reads the frame of a trio task.
   Buys: holdfast knows which task runs, and whether a task has ended.
   Fallback: the thread counts as the caller, and a task as running.
 - `interruptions` looks for the code of signal handlers in a traceback, or for the frame that Python passes to them.

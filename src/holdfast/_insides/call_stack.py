@@ -19,7 +19,7 @@ from inspect import CO_ASYNC_GENERATOR, CO_COROUTINE, CO_GENERATOR
 from itertools import pairwise
 from types import CodeType, FrameType
 
-from . import strands
+from . import threads_and_tasks
 from .jobs import running_job
 from .statements import entering, is_lookup, is_readable, warn_of_unreadable_code
 
@@ -297,7 +297,7 @@ def _is_frameless(site: Site | None, frames: list[FrameType]) -> bool:
 
 def _of_running_task(frames: list[FrameType]) -> list[FrameType]:
     """Leave out the frames of the task that is starting the running one. An eager task begins on top of those."""
-    task = strands.running_asyncio_task()
+    task = threads_and_tasks.running_asyncio_task()
     if task is None:
         return frames
     root = getattr(task.get_coro(), "cr_frame", None)  # an `anext()` has none

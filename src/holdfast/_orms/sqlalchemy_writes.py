@@ -15,7 +15,7 @@ from collections.abc import Iterable
 from contextvars import ContextVar
 from typing import Any, NamedTuple
 
-from .._insides import strands
+from .._insides import threads_and_tasks
 from .._insides.modules import imported
 from .sqlalchemy_connections import has_autocommitted
 
@@ -117,7 +117,7 @@ class _OpenTransaction(NamedTuple):
     """The outermost transaction of a session, and a thread or task that uses it."""
 
     transaction: weakref.ref[Any]
-    strand: strands.Strand
+    thread_or_task: threads_and_tasks.ThreadOrTask
 
     def session(self) -> Any:
         """Return the session, or None if the transaction has ended."""
@@ -146,14 +146,14 @@ def callers_sessions() -> list[Any]:
     """Return the sessions that are known to have an open transaction of the running thread or task."""
     # Neither test is enough alone: a new task inherits a context, and a pool's thread serves many requests.
     entries = _open.get()
-    sessions = [entry.session() for entry in entries if entry.strand is strands.running()]
+    sessions = [entry.session() for entry in entries if entry.thread_or_task is threads_and_tasks.running()]
     return [session for session in sessions if session is not None]
 
 
 def note_callers_session(session: Any) -> None:
     """Add a session that is in a transaction to the `callers_sessions`."""
     others = [entry for entry in _open.get() if entry.session() not in (None, session)]
-    entry = _OpenTransaction(weakref.ref(session.get_transaction()), strands.running())
+    entry = _OpenTransaction(weakref.ref(session.get_transaction()), threads_and_tasks.running())
     _open.set((*others, entry)[-MOST_OPEN:])
 
 

@@ -6,7 +6,7 @@ from contextlib import AbstractContextManager
 from contextvars import Context
 from typing import Any, Protocol
 
-from .._insides.strands import Strand, running
+from .._insides.threads_and_tasks import ThreadOrTask, running
 from .._util import clock
 from .._util.chance import chance
 from ..contract import AsyncLink, BlockingLink, Deliver, Request
@@ -56,7 +56,7 @@ class Runtime(Protocol):
         """
         ...
 
-    def strand(self) -> Strand:
+    def thread_or_task(self) -> ThreadOrTask:
         """Return the running task, or else the running thread."""
         ...
 
@@ -121,7 +121,7 @@ class SystemRuntime:
     wall = staticmethod(clock.wall)
     random = staticmethod(chance.random)
     mutex = staticmethod(threading.RLock)
-    strand = staticmethod(running)
+    thread_or_task = staticmethod(running)
 
     def is_abandoned(self) -> bool:
         """Return whether this thread's event loop has ended amid its tasks. Ask this only at the process's end."""

@@ -13,7 +13,7 @@ from concurrent.futures import Future
 from typing import Any, cast, override
 
 from .._insides import executor_calls
-from .._insides.strands import Strand
+from .._insides.threads_and_tasks import ThreadOrTask
 from ..core.listeners import LeftRunning
 from ..core.locks.lease import LeaseBase
 from ..errors import HoldfastError
@@ -42,8 +42,8 @@ class OutlastsThreads(LeaseBase):
         raise NotImplementedError
 
     @override
-    def _watch_threads(self, strand: Strand | None = None) -> None:
-        self._watch = executor_calls.watch(strand)
+    def _watch_threads(self, thread_or_task: ThreadOrTask | None = None) -> None:
+        self._watch = executor_calls.watch(thread_or_task)
 
     def _ignore_threads(self) -> None:
         self._watch = None
@@ -51,17 +51,17 @@ class OutlastsThreads(LeaseBase):
     def _end_block(self) -> None:
         """Keep the claim for the threads of a block that is ending. Call this before `_stop_cancelling`."""
         watch: executor_calls.CallWatch | None = getattr(self, "_watch", None)
-        if watch is not None and watch.strand.executor_calls:
+        if watch is not None and watch.thread_or_task.executor_calls:
             self._keep_for(watch.abandoned() if self._outlasts_own_timeouts else watch.cut_off())
 
     @override
     def _let_go(self) -> bool:
         # An explicit release keeps the claim only in a cancelled task. Anywhere else, the program has decided.
         watch: executor_calls.CallWatch | None = getattr(self, "_watch", None)
-        if watch is not None and (watch.strand.executor_calls or watch.ancestors):
+        if watch is not None and (watch.thread_or_task.executor_calls or watch.ancestors):
             calls = watch.cut_off()
             # A task that has only acquired the lease, as under `gather` or `shield`, has left it to its parent.
-            if watch.ancestors and watch.strand.has_ended():
+            if watch.ancestors and watch.thread_or_task.has_ended():
                 calls += watch.ancestors[0].cut_off()
             self._keep_for(calls)
         return super()._let_go()

@@ -12,7 +12,7 @@ from typing import Any, cast, override
 
 from .._clients import last_release
 from .._clients.common_client import CommonClient
-from .._insides import executor_calls, strands
+from .._insides import executor_calls, threads_and_tasks
 from .._insides.modules import imported
 from .._runtime.asyncio_tasks import AsyncioRuntime, anyio_shield
 from .._util import forks
@@ -61,14 +61,14 @@ class AsyncClientBase(CommonClient):
     def _open(self, loop: object) -> Session:
         if self._closed:
             raise Misuse("this client was closed: call connect() to create a new one")
-        self._strand_sessions_of_ended_loops()
+        self._watch_sessions_of_ended_loops()
         ended_loops.close_unused()
         session = self._live[loop] = self._set_up(self._new_session())
         ended_loops.add(session.registry)
         runtime_of(session).on_cancelled = partial(stranded.recover, session.lifecycle)
         return session
 
-    def _strand_sessions_of_ended_loops(self) -> None:
+    def _watch_sessions_of_ended_loops(self) -> None:
         # Threads with other event loops may add sessions meanwhile, or do the same. Only one of them wins each `pop`.
         for loop, session in list(self._live.items()):
             if runtime_of(session).is_over() and self._live.pop(loop, None) is not None:
@@ -159,7 +159,7 @@ class AsyncClientBase(CommonClient):
         if session is None:
             return
         runtime = runtime_of(session)
-        closer = runtime.strand()
+        closer = runtime.thread_or_task()
         session.lifecycle.closing = True  # a holder that is told to stop must not acquire anew
         closing = last_release.Closing(session, closer, executor_calls.cut_off_from)
         with anyio_shield():
@@ -218,7 +218,7 @@ async def _release_from_outside(session: Session) -> None:
     """Release what another loop's session still has, in a thread, since the link for that blocks."""
     if not session.claim_states and not session.registry.unreleased:
         return
-    closer = strands.running()
+    closer = threads_and_tasks.running()
     has_ended = threading.Event()
 
     def release() -> None:

@@ -10,7 +10,7 @@ import weakref
 
 from .._clients import last_release
 from .._insides import executor_calls
-from .._insides.strands import Strand
+from .._insides.threads_and_tasks import ThreadOrTask
 from .._util.contexts import BackgroundThread
 from ..core.claim_state import ClaimState
 from ..core.lifecycle import Lifecycle
@@ -60,7 +60,7 @@ def recover(lifecycle: Lifecycle, cancelled: object) -> None:
     session.registry.warnings.write_all()
 
 
-def release(session: Session, closer: Strand) -> None:
+def release(session: Session, closer: ThreadOrTask) -> None:
     """Release, over a new link, what a closed client has on a loop that does not run. This blocks."""
     session.drop_finalizer()
     session.lifecycle.closing = True

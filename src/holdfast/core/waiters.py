@@ -19,7 +19,7 @@ import math
 from collections.abc import Awaitable, Callable
 
 from .. import model
-from .._insides.strands import Strand
+from .._insides.threads_and_tasks import ThreadOrTask
 from .._runtime.interface import Mailbox
 from ..errors import TooManyWaiters
 from ..model import UNBOUNDED, Signal, Turnstile
@@ -69,7 +69,7 @@ class _Line:
     __slots__ = ("blocked", "calls", "least_weight", "most_polled_weight", "sleepers")
 
     def __init__(self, weight: int) -> None:
-        self.calls: dict[Strand, ListedCall] = {}
+        self.calls: dict[ThreadOrTask, ListedCall] = {}
         self.blocked: set[ListedCall] = set()
         self.sleepers: set[ListedCall] = set()
         """The calls that have begun to sleep, and are not refused. This stays small while a burst fills `calls`."""
@@ -79,7 +79,7 @@ class _Line:
 
     def count_waiters(self, capacity: int, newcomer: ListedCall) -> int:
         """Return how many of the calls ahead of ``newcomer`` have to wait."""
-        is_listed = self.calls.get(newcomer.strand) is newcomer
+        is_listed = self.calls.get(newcomer.thread_or_task) is newcomer
         ahead = len(self.calls) - is_listed
         room = capacity // (self.least_weight or 1)
         if ahead < newcomer.max_waiters or (ahead <= room and not self.blocked):
@@ -129,8 +129,8 @@ class Waiters:
     # Threads share this object without a mutex: a signal handler may wait for a lock while the code that it has
     # interrupted has the mutex, and the waiters ahead of the handler could then never leave.
 
-    def __init__(self, strand: Callable[[], Strand], now: Callable[[], float]) -> None:
-        self.strand = strand
+    def __init__(self, thread_or_task: Callable[[], ThreadOrTask], now: Callable[[], float]) -> None:
+        self.thread_or_task = thread_or_task
         self.now = now
         self.lines: dict[tuple[str, bool], _Line] = {}
         self.backlogs: dict[tuple[str, bool], _Backlog] = {}
@@ -154,16 +154,17 @@ class Waiters:
         *,
         is_blocked: bool,
         polls: bool = False,
-        strand: Strand | None = None,
+        thread_or_task: ThreadOrTask | None = None,
     ) -> T:
         """Count the caller during ``sleep``, which has to call `ListedCall.raise_if_excess` before each of its waits.
 
         A caller that is not ``is_blocked`` only waits for its turn to ask the engine. One that ``polls`` is not
-        in the engine's queue. ``strand`` is the caller's, if it has looked that up already.
+        in the engine's queue. ``thread_or_task`` is the caller's, if it has looked that up already.
         """
         line = self.lines.get((turnstile.address, weight == UNBOUNDED))
-        listed = None if line is None else line.calls.get(strand or self.strand())  # a call with a bound, for example
-        waiter = listed or ListedCall(self, turnstile, weight, None, strand)
+        # A call with a bound, for example.
+        listed = None if line is None else line.calls.get(thread_or_task or self.thread_or_task())
+        waiter = listed or ListedCall(self, turnstile, weight, None, thread_or_task)
         try:
             if listed is None:
                 waiter.join()
@@ -184,7 +185,7 @@ class ListedCall:
 
     __slots__ = (
         "_key", "_lines", "_turnstile", "_waiters",
-        "arrival", "is_blocked", "is_excess", "mailbox", "max_waiters", "polls", "strand", "weight",
+        "arrival", "is_blocked", "is_excess", "mailbox", "max_waiters", "polls", "thread_or_task", "weight",
     )  # fmt: skip
 
     def __init__(
@@ -193,7 +194,7 @@ class ListedCall:
         turnstile: Turnstile,
         weight: int,
         max_waiters: int | None = None,
-        strand: Strand | None = None,
+        thread_or_task: ThreadOrTask | None = None,
     ) -> None:
         self._waiters = waiters
         self._lines = waiters.lines
@@ -201,7 +202,7 @@ class ListedCall:
         self.weight = weight
         is_writer = weight == UNBOUNDED
         self._key = (turnstile.address, is_writer)
-        self.strand = strand or waiters.strand()
+        self.thread_or_task = thread_or_task or waiters.thread_or_task()
         self.arrival = next(_arrivals)
         self.max_waiters = max_waiters or math.inf
         self.is_blocked = False
@@ -224,7 +225,7 @@ class ListedCall:
         while True:
             line = self._lines.get(self._key) or self._lines.setdefault(self._key, _Line(self.weight))
             line.least_weight = min(line.least_weight, self.weight)
-            listed = line.calls.setdefault(self.strand, self)
+            listed = line.calls.setdefault(self.thread_or_task, self)
             if self._lines.get(self._key) is line:  # or else another thread has just dropped the line as empty
                 return listed
 
@@ -236,8 +237,8 @@ class ListedCall:
             return
         line.blocked.discard(self)
         line.sleepers.discard(self)
-        if line.calls.get(self.strand) is self:
-            line.calls.pop(self.strand, None)  # a batch's thread may be removing the same call
+        if line.calls.get(self.thread_or_task) is self:
+            line.calls.pop(self.thread_or_task, None)  # a batch's thread may be removing the same call
             if self._waiters.backlogs:
                 self._note_freed_place()
         # Python switches threads only at a call or a loop, so nobody joins between this test and the removal.

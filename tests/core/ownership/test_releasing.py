@@ -6,7 +6,7 @@ from functools import partial
 import pytest
 
 from holdfast import model
-from holdfast._insides.strands import Strand
+from holdfast._insides.threads_and_tasks import ThreadOrTask
 from holdfast.core.locks import lease as leases
 from holdfast.core.ownership import held_leases, releasing
 from holdfast.errors import LeaseLost, Misuse
@@ -21,9 +21,9 @@ class Records:
 
     def __init__(self, stage):
         self.stage = stage
-        self.strands = {"me": Strand(self), "other": Strand(self), "ended": Strand(Box())}
+        self.threads = {"me": ThreadOrTask(self), "other": ThreadOrTask(self), "ended": ThreadOrTask(Box())}
         self.running = "me"
-        self.held = held_leases.HeldLeases(lambda: self.strands[self.running], stage.mutex, stops_thread=False)
+        self.held = held_leases.HeldLeases(lambda: self.threads[self.running], stage.mutex, stops_thread=False)
 
     def acquire(self, story):
         """Acquire a permit in the thread that the story names first. Its other words say what happens then."""
@@ -33,7 +33,7 @@ class Records:
         push = partial(self.held.push, KEY, lease)
         acquisition = Context().run(push) if "elsewhere" in facts else push()
         if "for" in facts:
-            acquisition.asker = self.strands[facts[-1]]
+            acquisition.asker = self.threads[facts[-1]]
         acquisition.has_lease_block = "passed" in facts
         if "settled" in facts:
             self.settle()

@@ -64,7 +64,7 @@ def test_a_thread_that_gets_a_reused_snapshot_counts_as_working_on_it(client, sh
 
     def poll():
         assert len(share.owned) == 4
-        is_counted.append(client.session.runtime.strand() in users)
+        is_counted.append(client.session.runtime.thread_or_task() in users)
 
     thread = threading.Thread(target=poll)
     thread.start()

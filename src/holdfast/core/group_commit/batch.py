@@ -4,7 +4,7 @@ from collections.abc import Sequence
 from contextvars import copy_context
 from typing import Any
 
-from ..._insides.strands import Strand
+from ..._insides.threads_and_tasks import ThreadOrTask
 from ..._util.messages import get_logger
 from ...errors import HoldfastError, LeaseLost, Misuse, Unavailable
 from ...hooks.batches import EndTrace, ItemReporter
@@ -42,7 +42,7 @@ class ItemBatch[L: LeaseBase]:
     def begin(self) -> bool:
         """Take over the claim, and take the items. Return False if there is nothing to run or to release."""
         session = self.session
-        runner = session.runtime.strand()
+        runner = session.runtime.thread_or_task()
         if not self._race.is_won_by(runner):
             return False
         leader = self._leader
@@ -50,7 +50,7 @@ class ItemBatch[L: LeaseBase]:
         claim_state.watchers.remove(leader.mailbox)
         claim_state.context = copy_context()
         claim_state.users.add(runner)  # first, so that a closing client never finds the lease unused
-        claim_state.users.discard(leader.strand)
+        claim_state.users.discard(leader.thread_or_task)
         if isinstance(claim_state.reporter, ItemReporter):
             claim_state.reporter.take_over()
         is_usable = self.lease.is_held and not session.lifecycle.closing
@@ -72,7 +72,7 @@ class ItemBatch[L: LeaseBase]:
             return error
         return Unavailable(f"{self._address} was acquired, but its lease ended before the batch could begin")
 
-    def _take_items(self, runner: Strand) -> None:
+    def _take_items(self, runner: ThreadOrTask) -> None:
         """Take the leader's item, and the oldest others that have the same work."""
         leader = self._leader
         local_queue = leader.local_queue

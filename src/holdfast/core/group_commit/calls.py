@@ -47,7 +47,7 @@ class BatchedCall[L: LeaseBase]:
         session = self._session
         spec = self._spec
         waiter = bounded.new_call(session, spec)
-        if nested_holds.may_hold(session.held_leases, spec.key, waiter.strand):
+        if nested_holds.may_hold(session.held_leases, spec.key, waiter.thread_or_task):
             self._refuse_holder()
         if spec.max_waiters and not bounded.join(session, spec, waiter, may_wait=False):
             raise waiter.error()  # before a claim is made, since most calls of a spike may end here
@@ -83,7 +83,7 @@ class BatchedCall[L: LeaseBase]:
     def _refuse_holder(self) -> None:
         held = self._session.held_leases
         key = self._spec.key
-        holds_it = any(acquisition.is_held for acquisition in held.acquisitions_by(key, held.strand()))
+        holds_it = any(acquisition.is_held for acquisition in held.acquisitions_by(key, held.thread_or_task()))
         if holds_it or nested_holds.stuck(held, key, for_ever=False):
             raise Misuse(
                 f"this thread or task holds {self._spec.turnstile.address}, so a batch under that lock would wait for "
@@ -97,7 +97,7 @@ class BatchedCall[L: LeaseBase]:
         claim_state = item.claim_state
         if session.sole_callers:
             leading.enlist_sole_leader(session, claim_state.turnstile.address)
-        item.local_queue = local_queue_of(session, claim_state, item.strand)
+        item.local_queue = local_queue_of(session, claim_state, item.thread_or_task)
         if item.local_queue is None:
             return True
         if session.renewer.helper_process is None:  # the helper knows a lease only by the id of its claim

@@ -2,7 +2,7 @@
 
 from typing import Any
 
-from ..._insides.strands import Strand
+from ..._insides.threads_and_tasks import ThreadOrTask
 from ...model import NEVER_S
 from ..claim_state import ClaimState
 from ..contention.local_queue import NUDGE, LocalCaller, LocalQueue
@@ -42,7 +42,7 @@ class Item(LocalCaller):
     ) -> None:
         runtime = session.runtime
         # The mailbox is not the claim's, since that goes to the heir if the item leads and gives up.
-        super().__init__(claim_state, waiter.strand, runtime.mailbox(), runtime.now(), deadline)
+        super().__init__(claim_state, waiter.thread_or_task, runtime.mailbox(), runtime.now(), deadline)
         self.options = self.work = work
         self.shares = True
         self.value = value
@@ -61,7 +61,7 @@ class Item(LocalCaller):
         """Keep the item from the batches of other leaders. Return False if one has taken it already."""
         return self._race.is_won_by(None)
 
-    def give_to(self, runner: Strand) -> bool:
+    def give_to(self, runner: ThreadOrTask) -> bool:
         """Give the item to the batch that ``runner`` runs, unless it has a turn, or its caller has given up."""
         return self.turn_at == NEVER_S and self._race.is_won_by(runner)
 

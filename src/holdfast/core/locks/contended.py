@@ -2,7 +2,7 @@
 
 from functools import partial
 
-from ..._insides.strands import Strand
+from ..._insides.threads_and_tasks import ThreadOrTask
 from ...contract import UnfitServer
 from ...errors import Unavailable
 from ...hooks.event import inside_counter
@@ -28,10 +28,12 @@ FIRST_FOLLOWERS = 8
 _WAITING = ClaimStatus(STATE_WAITING)
 
 
-def local_queue_of(session: Session, claim_state: ClaimState, strand: Strand | None = None) -> LocalQueue | None:
+def local_queue_of(
+    session: Session, claim_state: ClaimState, thread_or_task: ThreadOrTask | None = None
+) -> LocalQueue | None:
     """Return the local queue of a claim's lock, or None if this claim must not be kept inside.
 
-    ``strand`` is the caller's, if it has looked that up already.
+    ``thread_or_task`` is the caller's, if it has looked that up already.
     """
     turnstile = claim_state.turnstile
     footprint = claim_state.footprint
@@ -45,7 +47,7 @@ def local_queue_of(session: Session, claim_state: ClaimState, strand: Strand | N
     if local_queue is None:
         return local_queue_for(session, turnstile)
     # A signal handler or a finalizer cannot wait behind the call that it has interrupted.
-    listed = local_queue.callers.get(strand or session.runtime.strand())
+    listed = local_queue.callers.get(thread_or_task or session.runtime.thread_or_task())
     if listed is not None and listed.claim_state.ended:  # its clean-up was interrupted
         local_queue.remove(listed, session.runtime.now())
         return local_queue
@@ -66,14 +68,15 @@ def _asks_singly(session: Session) -> bool:
 
 
 async def wait_among_others(
-    session: Session, claim_state: ClaimState, deadline: float, local_queue: LocalQueue, strand: Strand
+    session: Session, claim_state: ClaimState, deadline: float, local_queue: LocalQueue, thread_or_task: ThreadOrTask
 ) -> None:
     """Wait until the claim is admitted, or has been replaced by another caller's that is."""
     runtime = session.runtime
-    if (listed := local_queue.callers.get(strand)) is not None:  # the caller of a sticky lock comes with its turn
+    # The caller of a sticky lock comes with its turn.
+    if (listed := local_queue.callers.get(thread_or_task)) is not None:
         await queue_in_turn(session, local_queue, listed)
         return
-    caller = LocalCaller(claim_state, strand, runtime.mailbox(), runtime.now(), deadline)
+    caller = LocalCaller(claim_state, thread_or_task, runtime.mailbox(), runtime.now(), deadline)
     try:
         _allow_sharing(session, caller)
         await wait_for_turn(session, local_queue, caller)

@@ -14,7 +14,7 @@ A lease object may be passed to any thread or task, so these records do not prov
 questions: which acquisition `Lock.release` undoes (see `releasing`), which one a reentrant lock may share, and whether
 a wait would certainly never end (see `nested_holds`).
 
-A *strand* is a thread or task. The *running work* is the current strand, or the job that a pool runs in it: see `work`.
+The *running work* is the current thread or task, or the job that a pool runs in it: see `work`.
 """
 
 # pyright: reportPrivateUsage=false
@@ -30,7 +30,7 @@ from typing import Literal, Protocol
 
 from ... import model
 from ..._insides.call_stack import Entrant, Origin
-from ..._insides.strands import Strand
+from ..._insides.threads_and_tasks import ThreadOrTask
 from ..._runtime.blocks import Block, BlockManager
 from ..._util.contexts import in_context
 from ..._util.messages import get_logger
@@ -111,10 +111,10 @@ class Acquisition:
     """
     block: Block | None
     """The block in which the lease is held, or None after ``acquire()``."""
-    strand: Strand
+    acquirer: ThreadOrTask
     """Who has executed the acquire. `HeldLeases.by_key` files the record under it."""
-    asker: Strand
-    """Who has called ``acquire()``. This is ``strand``, unless another task has awaited it, as in `gather`."""
+    asker: ThreadOrTask
+    """Who has called ``acquire()``. This is ``acquirer``, unless another task has awaited it, as in `gather`."""
     origin: Origin | None
     """Where in the program a reentrant lock was acquired."""
     entrant: Entrant | None = None
@@ -130,7 +130,7 @@ class Acquisition:
     was_acquired_again: bool = False
     """Whether its thread or task has acquired the lock again while this was lost and unreleased."""
     _wanted_at: float = 0.0
-    """When others were first seen to wait after ``strand`` had ended; `NEVER_S` once that has been logged."""
+    """When others were first seen to wait after ``acquirer`` had ended; `NEVER_S` once that has been logged."""
 
     @property
     def is_held(self) -> bool:
@@ -188,7 +188,7 @@ class Acquisition:
             return
         if lease._claim_state.ended:
             self.records.drop_lease(self, lease)
-        elif signal.kind == model.WANTED and not self.has_lease_block and self.strand.has_ended():
+        elif signal.kind == model.WANTED and not self.has_lease_block and self.acquirer.has_ended():
             self._warn_if_left_behind(lease)
 
     def _warn_if_left_behind(self, lease: HeldLease) -> None:
@@ -209,16 +209,20 @@ class HeldLeases:
     """The acquisitions of one client. ``stops_thread`` says whether a wait stops the thread with all its tasks."""
 
     def __init__(
-        self, strand: Callable[[], Strand], mutex: Callable[[], AbstractContextManager[object]], *, stops_thread: bool
+        self,
+        current: Callable[[], ThreadOrTask],
+        mutex: Callable[[], AbstractContextManager[object]],
+        *,
+        stops_thread: bool,
     ) -> None:
-        self.strand = strand
+        self.thread_or_task = current
         """Returns the running thread or task."""
         self.stops_thread = stops_thread
         self._new_mutex = mutex
         self._mutex = mutex()
-        self.by_key: dict[str, dict[Strand, dict[Acquisition, None]]] = {}
+        self.by_key: dict[str, dict[ThreadOrTask, dict[Acquisition, None]]] = {}
         """By `LockSpec.key` and by who has acquired them, the oldest first."""
-        self._ended_or_lent: dict[tuple[str, Strand], dict[Acquisition, None]] = {}
+        self._ended_or_lent: dict[tuple[str, ThreadOrTask], dict[Acquisition, None]] = {}
         """Those of `by_key` that matter to the next acquire, which must not go through all permits of its caller."""
         self.by_route: dict[Hashable, Acquisition] = {}
         """The latest entry by hand for each `Entrant.route`: a lock, and the wrappers that passed ``__enter__`` on.
@@ -230,7 +234,7 @@ class HeldLeases:
         """The leases without a record here that a block or a recipe will release, such as those on partitions."""
         self._lost: deque[Acquisition] = deque()  # see `REMEMBERED`
         self._released: deque[Acquisition] = deque()
-        self.recent_releases: deque[tuple[str, Strand, Callable[[], HeldLease | None]]] = deque(maxlen=REMEMBERED)
+        self.recent_releases: deque[tuple[str, ThreadOrTask, Callable[[], HeldLease | None]]] = deque(maxlen=REMEMBERED)
         """The last calls of `Lock.release`: the key, who had acquired it, and a weak reference to the lease.
 
         By these, `releasing` repeats a release that was interrupted, and refuses what may be a second release.
@@ -247,20 +251,20 @@ class HeldLeases:
         manager: BlockManager | None = None,
         *,
         notes_origin: bool = False,
-        strand: Strand | None = None,
+        acquirer: ThreadOrTask | None = None,
     ) -> Acquisition:
         """Record that the running work holds ``lease``, and return the record.
 
         With ``block`` and ``manager``, the record becomes the block's entry. With only ``block``, the block has another
         entry, as in ``with lease:`` or a set of locks. With neither, no block holds the lease, as after ``acquire()``.
         A reentrant lock ``notes_origin``, to keep out other jobs and generators of the same thread.
-        A caller that knows the running ``strand`` saves a second search for it.
+        A caller that knows the running thread or task passes it as ``acquirer``, which saves a second search.
         """
-        strand = strand or self.strand()
+        acquirer = acquirer or self.thread_or_task()
         unreleased_ids = lease._shares if isinstance(lease, HeldLease) else (id(lease),)
         origin = Origin(block.site if block else None, in_block=block is not None) if notes_origin else None
-        # Each acquisition has this call, and keywords would slow it down. `strand` is also the asker.
-        new = Acquisition(self, key, lease, id(lease), unreleased_ids, block, strand, strand, origin)
+        # Each acquisition has this call, and keywords would slow it down. The acquirer is also the asker.
+        new = Acquisition(self, key, lease, id(lease), unreleased_ids, block, acquirer, acquirer, origin)
         work.own(new)
         if block is not None and manager is not None:
             if block.exit_call is None:  # `__enter__` was called by hand
@@ -284,10 +288,10 @@ class HeldLeases:
     def _add(self, new: Acquisition) -> None:
         by_key = self.by_key
         key = new.key
-        strand = new.strand
-        if key in by_key and (latest := self.latest_by(key, strand, _CHECKED_FOR_LOSS)):
-            earlier = [*self._ended_or_lent.get((key, strand), ()), *latest]
-            # This strand's next release means the new record, so its released ones can go. A lost one stays.
+        acquirer = new.acquirer
+        if key in by_key and (latest := self.latest_by(key, acquirer, _CHECKED_FOR_LOSS)):
+            earlier = [*self._ended_or_lent.get((key, acquirer), ()), *latest]
+            # The caller's next release means the new record, so its released ones can go. A lost one stays.
             for old in earlier:
                 if old.lease is None and not old.awaits_release:
                     self.remove(old)
@@ -295,16 +299,16 @@ class HeldLeases:
             if isinstance(lease, HeldLease):  # a pair or a set of locks warns through its members
                 _warn_of_late_release(earlier, lease)
         only_new = {new: None}
-        first_of_key = {strand: only_new}
+        first_of_key = {acquirer: only_new}
         with self._mutex:
             # The mutex is reentrant, so it keeps no signal handler out. But a handler runs only at a call or a loop,
             # and these lines have none.
             if key not in by_key:
                 by_key[key] = first_of_key
-            elif strand not in by_key[key]:
-                by_key[key][strand] = only_new
+            elif acquirer not in by_key[key]:
+                by_key[key][acquirer] = only_new
             else:
-                by_key[key][strand][new] = None
+                by_key[key][acquirer][new] = None
         if (origin := new.origin) is not None and origin.may_move:
             self.movable[new] = None
 
@@ -312,7 +316,7 @@ class HeldLeases:
         """Forget an acquisition, and return whether it was known. Of two releases at once, only one gets True."""
         by_key = self.by_key
         key = old.key
-        strand = old.strand
+        acquirer = old.acquirer
         self.movable.pop(old, None)
         if old.entrant is not None and self.by_route.get(old.entrant.route) is old:
             self.by_route.pop(old.entrant.route, None)
@@ -320,19 +324,19 @@ class HeldLeases:
         if self._ended_or_lent:
             self._forget_ended_or_lent(old)
         try:
-            del by_key[key][strand][old]  # atomic, and so decides between two releases
+            del by_key[key][acquirer][old]  # atomic, and so decides between two releases
         except KeyError:
             return False
         with self._mutex:  # as in `_add`
-            if key in by_key and strand in by_key[key] and not by_key[key][strand]:
-                del by_key[key][strand]
+            if key in by_key and acquirer in by_key[key] and not by_key[key][acquirer]:
+                del by_key[key][acquirer]
                 if not by_key[key]:
                     del by_key[key]
         return True
 
     def _note_ended_or_lent(self, acquisition: Acquisition) -> None:
         noted = self._ended_or_lent
-        place = acquisition.key, acquisition.strand
+        place = acquisition.key, acquisition.acquirer
         empty: dict[Acquisition, None] = {}
         with self._mutex:  # as in `_add`
             if place not in noted:
@@ -341,7 +345,7 @@ class HeldLeases:
 
     def _forget_ended_or_lent(self, acquisition: Acquisition) -> None:
         noted = self._ended_or_lent
-        place = acquisition.key, acquisition.strand
+        place = acquisition.key, acquisition.acquirer
         with self._mutex:  # as in `_add`
             if place in noted and acquisition in noted[place]:
                 del noted[place][acquisition]
@@ -367,7 +371,7 @@ class HeldLeases:
 
     def forget(self, key: str, is_meant: Callable[[Holdable | None], bool]) -> None:
         """Forget those acquisitions of the running thread or task whose lease ``is_meant``."""
-        for found in self.acquisitions_by(key, self.strand()):
+        for found in self.acquisitions_by(key, self.thread_or_task()):
             if is_meant(found.lease):
                 self.remove(found)
 
@@ -408,15 +412,15 @@ class HeldLeases:
             lease._shares.remove(id(lease))
 
     def lend(
-        self, key: str, lease: Holdable, keeper: object, lender: Lender = "once", strand: Strand | None = None
+        self, key: str, lease: Holdable, keeper: object, lender: Lender = "once", acquirer: ThreadOrTask | None = None
     ) -> None:
         """Record that the block of ``lender`` has ended, while its transaction, ``keeper``, still holds ``lease``.
 
         If the same work asks for the lock again before the transaction ends, it shares this lease: see `lent`.
-        ``strand`` is that of the transaction, if the caller is another.
+        ``acquirer`` is the transaction's thread or task, if that is not the caller.
         """
         try:
-            kept = self.push(key, lease, strand=strand)
+            kept = self.push(key, lease, acquirer=acquirer)
         except BaseException:  # after an interrupt, a later `release()` could take the record for its own
             self.forget(key, lambda found: found is lease)
             raise
@@ -435,33 +439,33 @@ class HeldLeases:
 
         ``other_side`` is given for a read-write lock, whose kept write lease serves both sides.
         """
-        strand = self.strand()
+        acquirer = self.thread_or_task()
         noted = self._ended_or_lent
-        for kept in [*noted.get((key, strand), ()), *noted.get((other_side, strand), ())]:
+        for kept in [*noted.get((key, acquirer), ()), *noted.get((other_side, acquirer), ())]:
             # A block's transaction belongs to the whole thread, in whichever context the block has run.
             is_callers = kept.lent_by == "block" or (kept.lent_by == "once" and work.owns(kept))
             if not (is_callers and kept.is_held):
                 continue
             # Only a claim's latest lease can be joined. If that is a mutex in use, the caller would be nested in it.
-            for latest in self.acquisitions_by(key, strand) + self.acquisitions_by(other_side, strand):
+            for latest in self.acquisitions_by(key, acquirer) + self.acquisitions_by(other_side, acquirer):
                 if kept.unreleased_ids[-1:] == [latest.lease_id] and (latest.lent_by or other_side):
                     return latest.lease
         return None
 
     def left_by_block(self, key: str) -> Holdable | None:
         """Return the lease that a block or a release has left to the running thread's transaction, or None."""
-        for kept in self.acquisitions_by(key, self.strand()):
+        for kept in self.acquisitions_by(key, self.thread_or_task()):
             if kept.lent_by == "block" and kept.is_held:
                 return kept.lease
         return None
 
-    def acquisitions_by(self, key: str, strand: Strand) -> list[Acquisition]:
+    def acquisitions_by(self, key: str, acquirer: ThreadOrTask) -> list[Acquisition]:
         """Return the acquisitions of a lock by one thread or task, the oldest first."""
-        return [*self.by_key.get(key, {}).get(strand, ())]
+        return [*self.by_key.get(key, {}).get(acquirer, ())]
 
-    def latest_by(self, key: str, strand: Strand, count: int) -> list[Acquisition]:
+    def latest_by(self, key: str, acquirer: ThreadOrTask, count: int) -> list[Acquisition]:
         """Return the last ``count`` acquisitions of a lock by one thread or task, the newest first."""
-        own = self.by_key.get(key, {}).get(strand, {})
+        own = self.by_key.get(key, {}).get(acquirer, {})
         # `map` calls `reversed` only within the step that reads the records, so no other thread removes one in between.
         return [*islice(chain.from_iterable(map(reversed, [own])), count)]
 
@@ -479,14 +483,16 @@ class HeldLeases:
 
     def leases(self, key: str) -> list[Holdable]:
         """Return the leases that the running thread or task has acquired, and that are still held by whoever."""
-        leases = [acquisition.lease for acquisition in self.acquisitions_by(key, self.strand()) if acquisition.is_held]
+        leases = [
+            acquisition.lease for acquisition in self.acquisitions_by(key, self.thread_or_task()) if acquisition.is_held
+        ]
         return [lease for lease in leases if lease is not None]
 
     def has_lease(self, key: str) -> bool:
         """Return whether `leases` would find any."""
-        strand = self.strand()
-        is_newest_held = any(newest.is_held for newest in self.latest_by(key, strand, 1))
-        return is_newest_held or any(found.is_held for found in self.acquisitions_by(key, strand))
+        acquirer = self.thread_or_task()
+        is_newest_held = any(newest.is_held for newest in self.latest_by(key, acquirer, 1))
+        return is_newest_held or any(found.is_held for found in self.acquisitions_by(key, acquirer))
 
     def count_release(self, acquisition: Acquisition) -> bool:
         """Count a call of ``release()`` for an acquisition. Of two calls at once, only one gets True."""

@@ -6,38 +6,42 @@ A reentrant lock may share such an acquisition. For any other lock, a wait for i
 from collections.abc import Sequence
 
 from ..._insides import call_stack, other_stacks
-from ..._insides.strands import Strand
+from ..._insides.threads_and_tasks import ThreadOrTask
 from . import work
 from .held_leases import Acquisition, HeldLeases, Holdable
 
 
 def _near(held: HeldLeases, key: str) -> list[Acquisition]:
     """Return the acquisitions that may be the running work's, the oldest first."""
-    strand = held.strand()
+    thread_or_task = held.thread_or_task()
     moved: Sequence[Acquisition] = ()
     if held.movable:  # a generator may have been resumed here, with a block that it began in another thread or task
-        moved = [found for found in [*held.movable] if found.key == key and found.strand is not strand]
+        moved = [found for found in [*held.movable] if found.key == key and found.acquirer is not thread_or_task]
     # A thread that has a lock, and runs an event loop under it, stands still meanwhile.
-    outer = held.acquisitions_by(key, strand.thread) if held.stops_thread and strand.thread is not strand else ()
-    return [*filter(_encloses_caller, moved), *outer, *held.acquisitions_by(key, strand)]
+    outer = (
+        held.acquisitions_by(key, thread_or_task.thread)
+        if held.stops_thread and thread_or_task.thread is not thread_or_task
+        else ()
+    )
+    return [*filter(_encloses_caller, moved), *outer, *held.acquisitions_by(key, thread_or_task)]
 
 
-def may_hold(held: HeldLeases, key: str, strand: Strand) -> bool:
+def may_hold(held: HeldLeases, key: str, thread_or_task: ThreadOrTask) -> bool:
     """Return False only if `callers_lease`, `stuck` and `HeldLeases.lent` would find nothing. This is far cheaper."""
     holders = held.by_key.get(key)
     if holders is None:
         return False
-    shares_thread = held.stops_thread and strand.thread.has_tasks
-    return strand in holders or shares_thread or bool(held.movable)
+    shares_thread = held.stops_thread and thread_or_task.thread.has_tasks
+    return thread_or_task in holders or shares_thread or bool(held.movable)
 
 
 def most_held(held: HeldLeases, key: str) -> int:
     """Return an upper bound of how many acquisitions `stuck` would find, without looking at each."""
     holders = held.by_key.get(key, {})
-    strand = held.strand()
-    if held.stops_thread and strand.thread.has_tasks:
+    thread_or_task = held.thread_or_task()
+    if held.stops_thread and thread_or_task.thread.has_tasks:
         return sum(map(len, [*holders.values()]))
-    return len(holders.get(strand, ())) + len(held.movable)
+    return len(holders.get(thread_or_task, ())) + len(held.movable)
 
 
 def callers_lease(held: HeldLeases, key: str) -> Holdable | None:
@@ -49,7 +53,7 @@ def callers_lease(held: HeldLeases, key: str) -> Holdable | None:
         if not is_innermost:
             continue
         for other in reversed(near):
-            is_twin = other.unreleased_ids is found.unreleased_ids and other.strand is found.strand
+            is_twin = other.unreleased_ids is found.unreleased_ids and other.acquirer is found.acquirer
             if is_twin and _is_callers(held, other):
                 return found.lease
     return None
@@ -75,12 +79,12 @@ def stuck(held: HeldLeases, key: str, *, for_ever: bool) -> list[Acquisition]:
     near = [acquisition for acquisition in _near(held, key) if acquisition.is_held and acquisition.lent_by != "block"]
     # The statements around the caller cannot end while it waits.
     stuck = [acquisition for acquisition in near if acquisition.is_in_statement and _is_callers(held, acquisition)]
-    caller = held.strand()
+    caller = held.thread_or_task()
     if held.stops_thread and caller.thread.has_tasks:
         # A blocking wait stops all tasks of its thread, so their statements cannot end either.
         of_thread = _held_in(held, caller.thread, key)
         near += of_thread
-        of_other_tasks = [found for found in of_thread if found.strand not in (caller, caller.thread)]
+        of_other_tasks = [found for found in of_thread if found.acquirer not in (caller, caller.thread)]
         stuck += [found for found in of_other_tasks if found.is_in_statement]
     # Without another thread, nobody can have been given a lease, so nothing is released at all.
     if near and for_ever and held.stops_thread and other_stacks.is_only_thread():
@@ -89,9 +93,9 @@ def stuck(held: HeldLeases, key: str, *, for_ever: bool) -> list[Acquisition]:
     return [*one_per_claim.values()]
 
 
-def _held_in(held: HeldLeases, thread: Strand, key: str) -> list[Acquisition]:
+def _held_in(held: HeldLeases, thread: ThreadOrTask, key: str) -> list[Acquisition]:
     """Return the held acquisitions of a lock by a thread and by all its tasks."""
-    return [found for found in held.acquisitions(key) if found.strand.thread is thread and found.is_held]
+    return [found for found in held.acquisitions(key) if found.acquirer.thread is thread and found.is_held]
 
 
 def may_have_moved(held: HeldLeases, stuck: list[Acquisition], *, for_ever: bool) -> bool:

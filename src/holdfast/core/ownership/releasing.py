@@ -8,7 +8,7 @@ that may be late or repeated, unless that holder is the caller. The docstrings o
 import weakref
 
 from ..._insides import call_stack
-from ..._insides.strands import Strand
+from ..._insides.threads_and_tasks import ThreadOrTask
 from ..._util import forks
 from ...errors import LeaseLost, Misuse
 from . import work
@@ -33,14 +33,14 @@ def settle(held: HeldLeases, key: str, name: str) -> Holdable | None:
     if lease is None and meant.loss:
         raise LeaseLost(meant.loss)
     if not meant.is_entry and isinstance(lease, HeldLease):
-        held.recent_releases.append((key, meant.strand, weakref.ref(lease)))
+        held.recent_releases.append((key, meant.acquirer, weakref.ref(lease)))
         held.drop_lease(meant, lease)  # so that a release which never runs leaves the lease to the collector
     return lease
 
 
 def _meant(held: HeldLeases, key: str, name: str) -> Acquisition | HeldLease:
     """Return the acquisition that is meant, or the lease of one whose release was settled and has never run."""
-    caller = held.strand()
+    caller = held.thread_or_task()
     for newest in held.latest_by(key, caller, 1):
         if newest.awaits_release and work.owns(newest):  # nearly always, however many permits the caller has
             return newest
@@ -57,7 +57,7 @@ def _meant(held: HeldLeases, key: str, name: str) -> Acquisition | HeldLease:
 
     # The caller may have let another task await its `acquire()`, as `asyncio.gather` does.
     unreleased = [acquisition for acquisition in held.acquisitions(key) if acquisition.awaits_release]
-    asked_for = [found for found in unreleased if found.asker is caller and found.strand.has_ended()]
+    asked_for = [found for found in unreleased if found.asker is caller and found.acquirer.has_ended()]
     if asked_for:
         return asked_for[-1]
 
@@ -74,7 +74,7 @@ def _meant_by_non_holder(
     The call either repeats the caller's earlier release, or cleans up what an ended thread or task has left among the
     ``unreleased``. If it could be both, it is refused: a repeated release must never free another holder.
     """
-    caller = held.strand()
+    caller = held.thread_or_task()
     others = _releasable_by_anybody(unreleased)
     left_behind = [acquisition for acquisition in others if _is_left_to(caller, acquisition)]
     released_by_lease = [*filter(work.owns, own)]
@@ -100,10 +100,11 @@ def _meant_by_non_holder(
     return _take_one_of(held, left_behind, doubted=others, name=name)
 
 
-def _is_left_to(caller: Strand, acquisition: Acquisition) -> bool:
+def _is_left_to(caller: ThreadOrTask, acquisition: Acquisition) -> bool:
     """Return whether no other thread or task that has acquired a lease, or asked for it, can still be running."""
     return all(
-        strand in (caller, caller.thread) or strand.has_ended() for strand in (acquisition.strand, acquisition.asker)
+        thread_or_task in (caller, caller.thread) or thread_or_task.has_ended()
+        for thread_or_task in (acquisition.acquirer, acquisition.asker)
     )
 
 
@@ -136,7 +137,7 @@ def entered_by_hand(held: HeldLeases, key: str, manager: object, *, names_lock: 
     while True:
         acquisitions = held.acquisitions(key)
         entries = [found for found in acquisitions if found.is_entry and _manager_of(found) is manager]
-        exited = _exited(held.strand(), entries, acquisitions if names_lock else [])
+        exited = _exited(held.thread_or_task(), entries, acquisitions if names_lock else [])
         if exited is None:
             raise Misuse(f"this thread or task is in no `with` block of {manager!r}")
         if exited.block is None:
@@ -151,13 +152,13 @@ def _on_route(held: HeldLeases, key: str) -> Acquisition | None:
     return None if found is None or found.entrant is None or found.entrant.is_route_stale() else found
 
 
-def _exited(caller: Strand, entries: list[Acquisition], acquisitions: list[Acquisition]) -> Acquisition | None:
+def _exited(caller: ThreadOrTask, entries: list[Acquisition], acquisitions: list[Acquisition]) -> Acquisition | None:
     """Return which of a lock object's ``entries``, or else of all ``acquisitions``, an ``__exit__`` by hand ends.
 
     In doubt this picks one, since a refusal would leave it renewed for ever.
     """
     candidates = _surest_exited(caller, entries, acquisitions)
-    of_caller = [entry for entry in candidates if entry.strand is caller]
+    of_caller = [entry for entry in candidates if entry.acquirer is caller]
     if of_caller:
         return of_caller[-1]
     # This exit may be late for a lost lease, and must then not free a later holder.
@@ -167,7 +168,9 @@ def _exited(caller: Strand, entries: list[Acquisition], acquisitions: list[Acqui
     return candidates[-1] if candidates else None
 
 
-def _surest_exited(caller: Strand, entries: list[Acquisition], acquisitions: list[Acquisition]) -> list[Acquisition]:
+def _surest_exited(
+    caller: ThreadOrTask, entries: list[Acquisition], acquisitions: list[Acquisition]
+) -> list[Acquisition]:
     """Return the surest kind of candidates for `_exited` of which there are any."""
     known = _known_to_exit(acquisitions or entries)
     # A statement always makes its exit. So if a lost lease may be that of an unread one, this may be its late exit.
@@ -176,7 +179,7 @@ def _surest_exited(caller: Strand, entries: list[Acquisition], acquisitions: lis
         return late
     # `ExitStack.push` after `acquire()` makes such an exit too.
     acquired = [
-        found for found in acquisitions if found.strand is caller and found.ends_by_hand and found.awaits_release
+        found for found in acquisitions if found.acquirer is caller and found.ends_by_hand and found.awaits_release
     ]
     # A lost one of those counts as much as a block that was entered by hand, since its exit may be the late one.
     anonymous = [entry for entry in entries if entry.ends_by_hand]
@@ -184,7 +187,7 @@ def _surest_exited(caller: Strand, entries: list[Acquisition], acquisitions: lis
     if surest := known or anonymous or acquired:
         return surest
     # A block of a statement comes last, since its own exit is still to come.
-    own_blocks = [entry for entry in entries if entry.strand is caller]
+    own_blocks = [entry for entry in entries if entry.acquirer is caller]
     return own_blocks or [entry for entry in entries if entry.entrant is not None]
 
 
@@ -208,7 +211,7 @@ def end_block(entry: Acquisition, name: str) -> Holdable:
 def _take_over_later_acquisition(entry: Acquisition, name: str) -> None:
     """Give a block that has released its lock by hand the lease that it has acquired since, for its end to release."""
     held = entry.records
-    own = held.acquisitions_by(entry.key, entry.strand)
+    own = held.acquisitions_by(entry.key, entry.acquirer)
     later = own[own.index(entry) + 1 :] if entry in own else []
     again = next((found for found in reversed(later) if found.block is None and found.awaits_release), None)
     held.remove(entry)

@@ -16,7 +16,7 @@ from weakref import WeakSet
 
 from ... import model
 from ..._insides import executor_calls
-from ..._insides.strands import Strand, running_asyncio_task
+from ..._insides.threads_and_tasks import ThreadOrTask, running_asyncio_task
 from ..._util.messages import get_logger
 from ...errors import Misuse
 from ...model import NEVER_S, Signal
@@ -91,7 +91,7 @@ class PartitionCallbacks[L: LeaseBase]:
         self._stream: deque[tuple[HeldPartition[L], PartitionEvent[L]]] | None = None
         self._stream_mailbox = runtime.mailbox()
         self._current: HeldPartition[L] | None = None  # that of the REVOKED which the application is handling
-        self._reader: Strand | None = None  # the thread or task that has last read an event
+        self._reader: ThreadOrTask | None = None  # the thread or task that has last read an event
         self._reader_left = False
         self._is_leaving = False
         self._closed = False
@@ -113,7 +113,7 @@ class PartitionCallbacks[L: LeaseBase]:
         """Tell the application of a new partition."""
         if self._on_revoked is not None:
             # The work runs in threads or tasks that only the application knows, and lasts until `on_revoked` returns.
-            held.claim_state.users.add(Strand(held))
+            held.claim_state.users.add(ThreadOrTask(held))
         with self._mutex:
             ownerships = self._open.setdefault(held.partition, [])
             ownerships.append(held)
@@ -128,7 +128,7 @@ class PartitionCallbacks[L: LeaseBase]:
 
     def revoking(self) -> HeldPartition[L] | None:
         """Return the ownership whose ``on_revoked`` or REVOKED event the calling code handles, if any."""
-        handles_event = self._current is not None and self._reader is self._runtime.strand()
+        handles_event = self._current is not None and self._reader is self._runtime.thread_or_task()
         held = self._current if handles_event else _revoking.get()
         # A task that a callback has started keeps the variable, and a callback may look at another member's share.
         return held if held is not None and self._is_open(held) else None
@@ -145,7 +145,7 @@ class PartitionCallbacks[L: LeaseBase]:
     def leave(self) -> None:
         """Have the application told to give up all partitions. Any thread may call this."""
         # Leaving waits for the loop over `events()`, which would deadlock if that loop is the caller.
-        self._reader_left |= self._reader is self._runtime.strand()
+        self._reader_left |= self._reader is self._runtime.thread_or_task()
         self._is_leaving = True
         self._note_all()
 
@@ -291,8 +291,8 @@ class PartitionCallbacks[L: LeaseBase]:
         return True
 
     async def _call(self, held: HeldPartition[L], callback: Literal["on_assigned", "on_revoked"]) -> None:
-        strand = self._runtime.strand()
-        held.claim_state.users.add(strand)  # so a client that closes does not free the partition
+        thread_or_task = self._runtime.thread_or_task()
+        held.claim_state.users.add(thread_or_task)  # so a client that closes does not free the partition
         watch = executor_calls.watch()
         try:
             await self._invoke(held, callback)
@@ -307,7 +307,7 @@ class PartitionCallbacks[L: LeaseBase]:
             if callback == "on_revoked" and self._are_all_tasks_cancelled():
                 # The work's own task was cancelled too, and may have left a thread running that nobody can see.
                 held.must_expire = True
-                held.claim_state.users.add(Strand(held.claim_state))  # this user never ends
+                held.claim_state.users.add(ThreadOrTask(held.claim_state))  # this user never ends
             raise
         finally:
             if _revoking.get() is held:  # the simulator's tasks share one context
@@ -315,7 +315,7 @@ class PartitionCallbacks[L: LeaseBase]:
             # A callback that its own timeout has ended must give way, since the call that it has given up may hang.
             if watch is not None and (calls := watch.cut_off(is_stopping=self._was_cancelled)):
                 await outwait_calls(self._renewer, held.claim_state, calls)
-            held.remove_user(strand)
+            held.remove_user(thread_or_task)
             self._finished.append(held)
             self._wake()
 
@@ -346,7 +346,7 @@ class PartitionCallbacks[L: LeaseBase]:
     async def read(self, until: float) -> PartitionEvent[L] | None:
         """Mark the last event as handled, and return the next; None if the stream is closed or ``until`` passes."""
         assert self._stream is not None
-        reader = self._reader = self._runtime.strand()
+        reader = self._reader = self._runtime.thread_or_task()
         if self._current is not None:
             self._current.remove_user(reader)
             self._finished.append(self._current)

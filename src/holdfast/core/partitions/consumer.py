@@ -11,7 +11,7 @@ from contextvars import ContextVar
 
 from ..._insides import executor_calls
 from ..._insides.interruptions import raise_handlers_exit
-from ..._insides.strands import running_asyncio_task
+from ..._insides.threads_and_tasks import running_asyncio_task
 from ..._util.messages import get_logger
 from ..._util.pauses import GrowingPause
 from ..._util.wrappers import mismatch_with_api
@@ -99,7 +99,7 @@ class Consumer[L: LeaseBase]:
         self._held = held
         self._is_leaving = is_leaving
         self._wake_member = wake_member
-        self._strand = self._runtime.strand()
+        self._thread_or_task = self._runtime.thread_or_task()
         self._mailbox = self._runtime.mailbox()
         self._current: tuple[HeldPartition[L], StepCall] | None = None
         self._retries = PartitionRetries()
@@ -124,9 +124,9 @@ class Consumer[L: LeaseBase]:
 
     def waits_for_caller(self) -> bool:
         """Return whether the loop cannot go on while the calling code waits."""
-        caller = self._runtime.strand()
+        caller = self._runtime.thread_or_task()
         # A blocking wait stops the whole thread, also if a step has started an event loop in it.
-        if caller is self._strand or (self._runtime.blocks and caller.thread is self._strand.thread):
+        if caller is self._thread_or_task or (self._runtime.blocks and caller.thread is self._thread_or_task.thread):
             return True
         current = self._current
         return current is not None and current[1] is _enclosing_call.get()

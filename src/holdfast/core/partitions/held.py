@@ -4,7 +4,7 @@ from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Literal
 
-from ..._insides.strands import Strand
+from ..._insides.threads_and_tasks import ThreadOrTask
 from ...model import NEVER_S, Signal
 from ..claim_state import ClaimState
 from ..locks.lease import LeaseBase
@@ -20,13 +20,13 @@ class StepCall:
         self.has_returned = False
         self.left_running: list[Future[Any]] = []
         """The calls in an executor that the step was awaiting when it was cancelled."""
-        self.user = Strand(self)
+        self.user = ThreadOrTask(self)
         """Stands for the step among the lease's users. Its thread would not count if a signal handler in that thread
         closed the client.
         """
 
     def done(self) -> bool:
-        """Return whether all the step's work has ended. A `Strand` asks this, as it asks a task."""
+        """Return whether all the step's work has ended. A `ThreadOrTask` asks this, as it asks a task."""
         return self.has_returned and all(call.done() for call in self.left_running)
 
 
@@ -84,10 +84,10 @@ class HeldPartition[L: LeaseBase]:
         return -NEVER_S if may_end_any_time else validity.deadline
 
     def done(self) -> bool:
-        """Return whether the application has finished with the partition. A `Strand` asks this, as it asks a task."""
+        """Return whether the application is done with the partition. A `ThreadOrTask` asks this, as it asks a task."""
         return self.phase == "done" and not self.is_in_step
 
-    def remove_user(self, user: Strand) -> None:
+    def remove_user(self, user: ThreadOrTask) -> None:
         """Note that a thread or task has finished a callback or an event. It counts again if it reads `Share.owned`."""
         self.claim_state.users.discard(user)
         self.on_changed()
@@ -143,7 +143,7 @@ class OwnedCache[L: LeaseBase]:
     def __init__(self) -> None:
         self._partitions: list[list[HeldPartition[L]]] = []  # if threads race, the first list counts
         self.leases: OwnedLeases[L] | None = None
-        self.pollers: set[Strand] = set()
+        self.pollers: set[ThreadOrTask] = set()
         """The threads and tasks that have been counted as users of all the partitions."""
 
     def partitions_of(self, held: Mapping[int, HeldPartition[L]]) -> list[HeldPartition[L]]:

@@ -12,7 +12,7 @@ from collections.abc import Callable, ItemsView, Iterable, Iterator, KeysView, M
 from typing import Any, override
 
 from ..._insides import executor_calls
-from ..._insides.strands import Strand
+from ..._insides.threads_and_tasks import ThreadOrTask
 from ..locks.lease import LeaseBase
 from .held import HeldPartition, OwnedLeases
 
@@ -37,8 +37,8 @@ class _KeptPartitions[L: LeaseBase]:
     def has_running_threads(self) -> bool:
         return self.watch is not None and bool(self.watch.cut_off())
 
-    def is_at_work(self, strand: Strand) -> bool:
-        return not (self.is_round_over or strand.has_ended()) or self.has_running_threads()
+    def is_at_work(self, thread_or_task: ThreadOrTask) -> bool:
+        return not (self.is_round_over or thread_or_task.has_ended()) or self.has_running_threads()
 
 
 class Readers[L: LeaseBase]:
@@ -49,28 +49,28 @@ class Readers[L: LeaseBase]:
 
     def __init__(
         self,
-        strand: Callable[[], Strand],
+        thread_or_task: Callable[[], ThreadOrTask],
         may_begin: Callable[[HeldPartition[L]], bool],
         wake_member: Callable[[], None],
     ) -> None:
-        self._strand = strand
+        self._thread_or_task = thread_or_task
         self._may_begin = may_begin
         self._wake_member = wake_member
-        self._readers: dict[Strand, _KeptPartitions[L]] = {}
-        self.exempt: set[Strand] = set()
+        self._readers: dict[ThreadOrTask, _KeptPartitions[L]] = {}
+        self.exempt: set[ThreadOrTask] = set()
         """The threads and tasks whose iterations keep nothing: the caller of `Share.run`, since a step keeps only its
         own partition, and the member's loop, which calls hooks and must not wait for itself.
         """
 
     def iterate(self, partitions: Iterable[HeldPartition[L]]) -> Iterator[int]:
         """Yield the numbers of the ``partitions`` on which a batch may begin, and keep them for the caller."""
-        strand = self._strand()
-        reader = _KeptPartitions[L]() if strand in self.exempt else self._reader_of(strand)
+        thread_or_task = self._thread_or_task()
+        reader = _KeptPartitions[L]() if thread_or_task in self.exempt else self._reader_of(thread_or_task)
         reader.is_round_over = False
         if not reader.has_running_threads():
             # An iteration inside a loop's body, as for a log line, must not hand over the partition of its batch.
             self._keep_only(reader, set(reader.current.values()))
-            reader.watch = executor_calls.watch(strand)
+            reader.watch = executor_calls.watch(thread_or_task)
         iteration = object()
         try:
             for held in partitions:
@@ -82,7 +82,7 @@ class Readers[L: LeaseBase]:
 
     def end_round(self) -> None:
         """Let all partitions move that the calling thread or task has kept."""
-        reader = self._readers.get(self._strand())
+        reader = self._readers.get(self._thread_or_task())
         if reader is not None:
             reader.current.clear()
             reader.is_round_over = True
@@ -91,18 +91,20 @@ class Readers[L: LeaseBase]:
 
     def kept_among(self, partitions: Iterable[HeldPartition[L]]) -> set[HeldPartition[L]]:
         """Return those of ``partitions`` that a reader keeps. A lease that has ended is not worth keeping."""
-        readers = [reader for strand, reader in list(self._readers.items()) if reader.is_at_work(strand)]
+        readers = [
+            reader for thread_or_task, reader in list(self._readers.items()) if reader.is_at_work(thread_or_task)
+        ]
         return {
             held for held in partitions if not held.claim_state.ended and any(held in reader.kept for reader in readers)
         }
 
-    def _reader_of(self, strand: Strand) -> _KeptPartitions[L]:
-        if strand not in self._readers:  # a server may iterate in a new thread or task for each request
+    def _reader_of(self, thread_or_task: ThreadOrTask) -> _KeptPartitions[L]:
+        if thread_or_task not in self._readers:  # a server may iterate in a new thread or task for each request
             for other, reader in list(self._readers.items()):
                 if other.has_ended() and not reader.has_running_threads():
                     self._readers.pop(other, None)
-            self._readers.setdefault(strand, _KeptPartitions())
-        return self._readers[strand]
+            self._readers.setdefault(thread_or_task, _KeptPartitions())
+        return self._readers[thread_or_task]
 
     def _try_keep(self, reader: _KeptPartitions[L], held: HeldPartition[L]) -> bool:
         """Keep a partition and return True, unless no batch may begin on it."""

@@ -4,7 +4,7 @@ from contextlib import ExitStack
 from importlib import import_module
 from typing import Any
 
-from ..._insides.strands import PerThread
+from ..._insides.threads_and_tasks import PerThread
 from ...core.ownership.work import work
 
 _apps: Any = import_module("django.apps")

@@ -33,16 +33,16 @@ class PerThread[T]:
         return self._patched.get(threading.local) or self._patched.setdefault(threading.local, threading.local())
 
 
-class Strand:
+class ThreadOrTask:
     """One thread or task. ``life`` lasts as long as it runs, or is a task that knows when it has ended."""
 
     __slots__ = ("_life", "executor_calls", "has_tasks", "ident", "thread")
 
-    def __init__(self, life: object, thread: Strand | None = None) -> None:
+    def __init__(self, life: object, thread: ThreadOrTask | None = None) -> None:
         self._life = weakref.ref(life)
         self.ident = threading.get_ident()
         self.thread = thread or self
-        """The strand of the thread in which this one runs."""
+        """The thread in which this one runs."""
         self.has_tasks = False
         """Whether this is a thread in which a task has used holdfast."""
         self.executor_calls: dict[Any, Any] = {}
@@ -78,16 +78,16 @@ class _Life:
     """An object that only a thread's local values refer to."""
 
     def __init__(self) -> None:
-        self.strand = Strand(self)
+        self.thread_or_task = ThreadOrTask(self)
 
 
 _lives = PerThread(_Life)
-_of_tasks: weakref.WeakKeyDictionary[Any, Strand] = weakref.WeakKeyDictionary()
+_of_tasks: weakref.WeakKeyDictionary[Any, ThreadOrTask] = weakref.WeakKeyDictionary()
 
 
-def running() -> Strand:
-    """Return the strand of the running task, or else of the running thread."""
-    thread = _lives.get().strand
+def running() -> ThreadOrTask:
+    """Return the running task, or else the running thread."""
+    thread = _lives.get().thread_or_task
     # A library that nobody has imported runs no task, and a blocking program should not pay for its import.
     try:
         if (asyncio := sys.modules.get("asyncio")) and (loop := asyncio._get_running_loop()):
@@ -98,7 +98,7 @@ def running() -> Strand:
         task = None
     if task is None:
         return thread
-    return _of_tasks.get(task) or _of_tasks.setdefault(task, Strand(task, thread))
+    return _of_tasks.get(task) or _of_tasks.setdefault(task, ThreadOrTask(task, thread))
 
 
 def running_asyncio_task() -> Any:
