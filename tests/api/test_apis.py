@@ -78,7 +78,8 @@ def public(cls: type) -> dict[str, Any]:
 
 
 def awaited(signature: inspect.Signature) -> str:
-    text = str(signature).replace("Awaitable[R]", "R").replace("Coroutine[Any, Any, R]", "R")
+    text = str(signature).replace("collections.abc.Awaitable", "Awaitable")
+    text = text.replace("Awaitable[R]", "R").replace("Coroutine[Any, Any, R]", "R")
     text = text.replace("Awaitable[object]", "object").replace("AsyncContextManager", "ContextManager")
     return text.replace("AsyncIterator", "Iterator").replace("aio.", "sync.")
 
