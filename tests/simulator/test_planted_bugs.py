@@ -11,7 +11,7 @@ from holdfast.core.groups import watch
 from holdfast.core.locks import contended, queueing
 from holdfast.core.partitions.assignment import Assignment
 from holdfast.core.partitions.callbacks import PartitionCallbacks
-from holdfast.core.partitions.share import ShareBase
+from holdfast.core.partitions.revocations import Revocations
 from holdfast.core.partitions.worker import Worker
 from holdfast.core.renewal import renewer
 from holdfast.core.renewal.registry import ClaimRegistry
@@ -122,14 +122,14 @@ def never_renews(patch: pytest.MonkeyPatch) -> None:
 
 def goes_while_it_is_used(patch: pytest.MonkeyPatch) -> None:
     """A partition is handed over as its user is told, and not once that one has let go of it."""
-    revoke = ShareBase._revoke
+    revoke = Revocations.revoke
 
-    def gone(self: ShareBase[Any], partitions: Sequence[int]) -> None:
+    def gone(self: Revocations[Any], partitions: Sequence[int]) -> None:
         revoke(self, partitions)
         for partition in partitions:
-            self._held[partition].release_by = self.session.runtime.now()
+            self._held[partition].release_by = self._session.runtime.now()
 
-    patch.setattr(ShareBase, "_revoke", gone)
+    patch.setattr(Revocations, "revoke", gone)
 
 
 def revokes_between_requests(patch: pytest.MonkeyPatch) -> None:

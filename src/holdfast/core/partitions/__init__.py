@@ -2,6 +2,7 @@
 
 `division` and `balance` decide who should own each partition, by counts and by loads; both try to keep it in its zone.
 `assigner` stores that decision, and `share` acquires and releases one member's partitions to match it.
+`revocations` hands a partition over once the application has finished with it.
 `callbacks` and `consumer` call the application, and `readers` serves an application that has its own loop.
 `retries` schedules a consumer's failing partitions, and `background` runs a consumer for `Partitions.running`.
 
