@@ -23,7 +23,7 @@ from pydantic import SecretStr
 import holdfast
 from holdfast import KeyReused, Misuse, NoResult
 from holdfast._commands.status.listing import shown_owner
-from holdfast.core.locks.names import key_namer
+from holdfast.core.locks.templates import key_namer
 from holdfast.core.once import join_parts, names
 from holdfast.model import MARK
 from tests.support.apis import Api, go

@@ -14,7 +14,8 @@ from ..core.group_commit.batch import ItemBatch
 from ..core.group_commit.calls import BatchedCall
 from ..core.group_commit.decorating import BatchFunction
 from ..core.group_commit.work import check_max_size, work_of
-from ..core.locks.names import TEMPLATES, check_result, decorate_inside, is_method_object, refuse_template
+from ..core.locks.decorated import check_result, decorate_inside, is_method_object
+from ..core.locks.names import TEMPLATES, refuse_template
 from ..core.locks.options import LockSpec
 from .lease import Lease
 from .lifetime import AsyncClientBase

@@ -7,7 +7,7 @@ from functools import partial
 from typing import Any
 
 from ...errors import Misuse
-from ..locks.names import call_namer, parameters_in
+from ..locks.templates import call_namer, parameters_in
 
 _POSITIONAL = (inspect.Parameter.POSITIONAL_ONLY, inspect.Parameter.POSITIONAL_OR_KEYWORD)
 

@@ -21,7 +21,8 @@ from weakref import WeakKeyDictionary
 
 from ..._util.decorators import is_dummy
 from ...errors import KeyReused, Misuse
-from ..locks.names import FilledName, escape_part, shape_of
+from ..locks.names import FilledName, escape_part
+from ..locks.templates import shape_of
 
 type KeyParts = tuple[str | int | UUID, ...]
 

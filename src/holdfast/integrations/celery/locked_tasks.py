@@ -9,8 +9,9 @@ from importlib import import_module
 from typing import Any, Literal, get_args, overload
 
 from ..._util.clock import in_seconds
-from ...core.locks.names import call_namer, check_result
+from ...core.locks.decorated import check_result
 from ...core.locks.options import LockOptions
+from ...core.locks.templates import call_namer
 from ...errors import Misuse
 from ...sync import Client, Lease
 from .lock_attempts import LockAttempts, OnBusy, RetryLockAttempts, call_locked

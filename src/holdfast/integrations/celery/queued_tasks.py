@@ -11,7 +11,8 @@ from typing import Any, Literal
 from ..._insides.interruptions import raise_interruption
 from ..._runtime.threads import drive
 from ..._util.clock import in_seconds
-from ...core.locks.names import FilledName, key_namer
+from ...core.locks.names import FilledName
+from ...core.locks.templates import key_namer
 from ...core.once import check_marks, ignores_arguments, queued
 from ...core.once.choices import PassedData
 from ...core.once.marks import remove_mark_soon
