@@ -117,6 +117,5 @@ class OutlastsThreads(LeaseBase):
         claim_state = self._claim_state
         if not claim_state.ended:
             message = "%s is still held for a thread that a cancellation left running %s s ago; check whether it hangs"
-            self._session.registry.warn(
-                message, claim_state.turnstile.address, f"{WARN_AFTER_S:g}", claim_state.context
-            )
+            address = claim_state.turnstile.address
+            self._session.registry.warn(message, address, f"{WARN_AFTER_S:g}", claim_state.context)
