@@ -144,7 +144,7 @@ class Postgres:
         """Whether signals arrive on one of the connections for calls, and not on one of their own."""
         self.history: ServerHistory = ServerHistory()
         self.listener.history = self.history
-        self.avoided = ("", "")
+        self.avoided: tuple[str, str] = ("", "")
         """The host and port that last left a call unanswered or was refused. The other hosts are tried first."""
         self.polls = False
         """Set once it is known that signals cannot arrive, so that waiters poll."""
