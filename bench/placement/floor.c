@@ -5,7 +5,7 @@
 #define PY_SSIZE_T_CLEAN
 #include <Python.h>
 
-#include "../src/holdfast/placement/_kernel_hash.h"
+#include "../../src/holdfast/placement/_kernel_hash.h"
 
 typedef struct {
     PyObject_HEAD

@@ -34,7 +34,7 @@ def _module() -> Any:
     from setuptools import Distribution, Extension
 
     source = Path(__file__).with_suffix(".c")
-    folder = source.parents[1] / "build" / f"floor-{source.stat().st_mtime_ns}"
+    folder = source.parents[2] / "build" / f"floor-{source.stat().st_mtime_ns}"
     file = folder / f"placement_floor{sysconfig.get_config_var('EXT_SUFFIX')}"
     if not file.exists():
         built = Distribution({"ext_modules": [Extension("placement_floor", [str(source)])]}).get_command_obj(
