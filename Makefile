@@ -20,6 +20,8 @@ SERVERS     ?= *
 
 BIN  = $(VENV)/bin
 CODE = src simulator examples bench tools tests
+# After a change to one of these files, each environment is installed again.
+INSTALL_INPUTS = pyproject.toml setup.py tools/venv.sh $(wildcard src/holdfast/placement/_kernel*.[ch])
 
 ifneq ($(words $(VENV)),1)
 $(error VENV='$(VENV)': make takes one folder, without spaces)
@@ -117,7 +119,7 @@ reference: $(VENV)/.ready-check ## generate docs/reference from the signatures, 
 	@$(BIN)/python -m tools.reference
 
 compile-tests: $(VENV)/.ready-test ## compile all tests once; in a fresh clone, each of pytest's workers would do that
-	@$(BIN)/python -m pytest --collect-only -q -m "slow and not slow" || [ $$? = 5 ] # 5 says that no test is selected
+	@$(BIN)/python -m pytest --collect-only -q -m "slow and not slow" $(PYTEST_ARGS) || [ $$? = 5 ] # 5 says that no test is selected
 
 pictures: $(VENV)/.ready-test ## retake the console's screenshots for docs/monitoring.md in a real browser
 	@HOLDFAST_PICTURES=docs/pictures $(BIN)/python -m pytest -q tests/commands/console/test_browser.py
@@ -165,7 +167,7 @@ test-windows: $(VENV)/.ready-test build/windows/.ready ## run the contract, both
 	@$(BIN)/python -m tests.platforms.server_host build/windows/python -m pytest -p tests.platforms.selection \
 	  -n 3 --dist worksteal $(NO_SKIPS) $(PYTEST_ARGS)
 
-test-python: build/python/.ready ## run users' programs on the newest Python
+test-python: build/python/.ready-test ## run users' programs on the newest Python; `make test VENV=build/python` runs the daily tests there
 	@$(subst $(BIN),build/python/bin,$(PYTEST)) -m "not slow" tests/programs $(PYTEST_ARGS)
 
 test-traced: $(VENV)-traced/.ready ## run the contract and the hosts under ddtrace, OpenTelemetry and Sentry (TRACED_ARGS=--share, or '--under sentry')
@@ -236,7 +238,7 @@ evidence: $(VENV)/.ready-test $(VENV)/.ready-bench ## go on with the long run of
 	@$(BIN)/python -m tools.evidence --seeds '$(SEEDS)' --minutes '$(MINUTES)' $(EVIDENCE_ARGS)
 
 # All targets share one virtual environment. A stamp file records each set of extras that has been installed in it.
-$(VENV)/.ready-%: pyproject.toml setup.py tools/venv.sh $(wildcard src/holdfast/placement/_kernel*.[ch])
+$(VENV)/.ready-%: $(INSTALL_INPUTS)
 	@PYTHON='$(PYTHON)' sh tools/venv.sh '$(VENV)' '$(EXTRAS_$*)'
 	@touch '$@' $(WITHIN_$*:%='$(VENV)/.ready-%')
 
@@ -245,8 +247,10 @@ $(VENV)-traced/.ready: $(VENV)/.ready-test tests/traced/requirements.txt tools/l
 	@sh tools/layered_venv.sh '$(VENV)' '$(VENV)-traced' --requirement tests/traced/requirements.txt
 	@touch '$@'
 
-build/python/.ready: tools/newest_python.sh tests/programs/requirements.txt
+# The environment of the newest Python. With VENV=build/python, this rule takes precedence over the pattern above.
+build/python/.ready-test: $(INSTALL_INPUTS) tools/newest_python.sh
 	@sh tools/newest_python.sh build/python
+	@sh tools/venv.sh build/python '$(EXTRAS_test)'
 	@touch '$@'
 
 build/servers/newest/redis/bin:
@@ -260,6 +264,6 @@ build/windows/.ready: .python-version tools/windows.sh tests/platforms/requireme
 $(VENV)/.newest-%: $(VENV)/.ready-%
 	@PYTHON='$(PYTHON)' VERSIONS=highest sh tools/venv.sh '$(VENV)' '$(EXTRAS_$*)'
 
-$(VENV)-lowest/.lowest-%: pyproject.toml setup.py tools/venv.sh $(wildcard src/holdfast/placement/_kernel*.[ch])
+$(VENV)-lowest/.lowest-%: $(INSTALL_INPUTS)
 	@PYTHON='$(PYTHON)' VERSIONS=lowest-direct sh tools/venv.sh '$(VENV)-lowest' '$(EXTRAS_$*)'
 	@touch '$@'

@@ -1,10 +1,13 @@
 #!/bin/sh
 # Usage: tools/newest_python.sh FOLDER
-# Install the newest Python that holdfast supports into FOLDER, with this checkout and what tests/programs imports.
+# Create an empty environment in FOLDER with the newest Python that holdfast supports, unless FOLDER has that Python.
 set -eu
 
 version=3.15
 
+if "$1/bin/python$version" -c 'import pip' 2>/dev/null; then
+    exit 0
+fi
 rm -rf "$1"
 echo "holdfast: installing Python $version into $1" >&2
 if "python$version" -c 'import ensurepip' 2>/dev/null; then
@@ -17,5 +20,3 @@ else
     echo "holdfast: install python$version, or micromamba (https://mamba.readthedocs.io), which then fetches it" >&2
     exit 1
 fi
-"$1/bin/python" -m pip install --quiet --disable-pip-version-check --root-user-action ignore --no-compile \
-    --requirement tests/programs/requirements.txt --editable .

@@ -18,6 +18,14 @@ has() { command -v "$1" >/dev/null 2>&1; }
 fits() { "$1" -c 'import sys; sys.exit(sys.version_info < (3, 14))' </dev/null >/dev/null 2>&1; }
 whole() { "$1" -c 'import ensurepip, ssl, venv' </dev/null >/dev/null 2>&1; }
 
+# uWSGI is linked with libpython, which some Pythons lack. Its build would fail only after compiling everything.
+has_libpython() {
+    "$1" -c 'import pathlib, sys, sysconfig
+folders = [pathlib.Path(folder) for folder in sysconfig.get_config_vars("LIBDIR", "LIBPL")]
+name = "libpython" + sysconfig.get_config_var("LDVERSION")
+sys.exit(not any(any(folder.glob(name + ".*")) for folder in folders))'
+}
+
 find_python() {
     if [ -n "${PYTHON:-}" ]; then
         set -- "$PYTHON"
@@ -81,7 +89,7 @@ case ,$extras, in
 *,test,*)
     # uWSGI embeds the Python that built it. A cached wheel may be from another Python of the same version.
     install "$extras" && {
-        (export PIP_NO_CACHE_DIR=1 UV_NO_CACHE=1 && install "$extras,test-compiled") ||
+        has_libpython "$venv/bin/python" && (export PIP_NO_CACHE_DIR=1 UV_NO_CACHE=1 && install "$extras,test-compiled") ||
             say "uWSGI could not be built, since it needs a C compiler, Python.h and libpython; its tests will be skipped"
     }
     ;;

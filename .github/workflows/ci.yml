@@ -15,13 +15,13 @@ jobs:
     runs-on: ubuntu-latest
     timeout-minutes: 75
     container:
-      image: python:3.14-bookworm
+      image: python:3.14-bookworm # `make test` runs on Python 3.15, which micromamba fetches
       options: --privileged # tests/network makes network and mount namespaces
     steps:
       - uses: actions/checkout@11d5960a326750d5838078e36cf38b85af677262 # v4.4.0
         with:
           fetch-depth: 0 # the tests take earlier releases from the history
-      - name: What tools/servers.sh needs for programs that Debian lacks
+      - name: Install micromamba, for Python 3.15 and the servers that Debian lacks
         run: curl -fsSL https://micro.mamba.pm/api/micromamba/linux-64/latest | tar -xj -C /usr/local bin/micromamba
       - run: bash .ci/run
 

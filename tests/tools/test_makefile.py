@@ -23,6 +23,15 @@ def test_after_make_venv_only_the_benches_install_more(tmp_path, monkeypatch):
     assert [target for target in targets if "venv.sh" in make("--dry-run", target)] == ["bench"]
 
 
+def test_the_environment_that_ci_gives_to_make_test_has_the_newest_python(monkeypatch):
+    monkeypatch.delenv("MAKEFLAGS", raising=False)
+    (variable,) = re.findall(r"^step make test (VENV=\S+)", (ROOT / ".ci" / "run").read_text(), re.MULTILINE)
+    folder = variable.removeprefix("VENV=")
+    commands = subprocess.check_output(["make", "--dry-run", "--always-make", "test", variable], cwd=ROOT, text=True)
+    assert f"tools/newest_python.sh {folder}\n" in commands
+    assert f"{folder}/bin/python -m pytest" in commands
+
+
 def test_help_shows_a_dozen_targets_and_a_second_target_shows_the_rest():
     def listed(target):
         printed = subprocess.check_output(["make", target], cwd=ROOT, text=True)
