@@ -148,7 +148,7 @@ test-servers: $(VENV)/.ready-test ## install the newest and oldest servers in bu
 
 test-newest-redis: $(VENV)/.ready-test build/servers/newest/redis/bin ## test on the newest Redis that Sentinel and a cluster confirm replies; its WAIT differs from Debian's
 	@sh tools/with_servers.sh build/servers/newest $(PYTEST) -m "not slow" \
-	  tests/engines/redis/test_witness.py tests/engines/redis/test_confirmed_reads.py $(PYTEST_ARGS)
+	  tests/engines/redis/test_verifier.py tests/engines/redis/test_confirmed_reads.py $(PYTEST_ARGS)
 
 test-clusters: $(VENV)/.ready-test ## put clusters of the newest and oldest servers through failovers, restarts and cuts; about an hour
 	@sh tools/server_versions.sh build/servers
