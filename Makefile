@@ -232,10 +232,10 @@ dist: $(VENV)/.ready-check ## build the source package, and a wheel from it, in 
 	@$(BIN)/python -m build --outdir dist .
 
 release-check: servers $(VENV)/.ready-test ## all that a release needs, on one commit, in under an hour after a green .ci/run; writes evidence/README.md (RELEASE_ARGS=--help)
-	@$(BIN)/python -m tools.release_check $(RELEASE_ARGS)
+	@$(BIN)/python -m tools.evidence release $(RELEASE_ARGS)
 
 evidence: $(VENV)/.ready-test $(VENV)/.ready-bench ## go on with the long run of twelve hours: test-all, storms, clusters, soak, mutants; saves the results in build/evidence (EVIDENCE_ARGS=--help)
-	@$(BIN)/python -m tools.evidence --seeds '$(SEEDS)' --minutes '$(MINUTES)' $(EVIDENCE_ARGS)
+	@$(BIN)/python -m tools.evidence long --seeds '$(SEEDS)' --minutes '$(MINUTES)' $(EVIDENCE_ARGS)
 
 # All targets share one virtual environment. A stamp file records each set of extras that has been installed in it.
 $(VENV)/.ready-%: $(INSTALL_INPUTS)

@@ -8,7 +8,7 @@ clean_commit() { # prints the checkout's commit, or nothing if a file differs fr
     [ -n "$changes" ] || git rev-parse HEAD
 }
 
-# The record of a green run is named after its commit. tools/release_check.py looks for it.
+# The record of a green run is named after its commit. tools/evidence/release_check.py looks for it.
 records=build/ci
 tested=$(clean_commit)
 [ -z "$tested" ] || rm -f "$records/$tested" # the last run counts

@@ -1,22 +1,17 @@
-"""Generate the tables in evidence/README.md from the test results in the same folder.
+"""Generate the tables in evidence/README.md from the test results beside it.
 
 A test fails if a table is out of date. The tables of the long run are on no page, since its parts may be of any commit.
 """
 
-import json
 import math
 import re
-import sys
 from collections import Counter, defaultdict
 from collections.abc import Callable
-from pathlib import Path
 
 from simulator.protocols import KINDS
-from tools.evidence_parts import Run, parts
+from tools.evidence.long_run import parts
+from tools.evidence.results import FOLDER, Run, load
 
-FOLDER = Path(__file__).resolve().parent.parent / "evidence"
-LONG_RUN = FOLDER.parent / "build" / "evidence"
-"""The folder of the results that feed no page, and so stay out of the repository."""
 PAGE = FOLDER / "README.md"
 PLACE = re.compile(r"(<!-- table: (\w+) -->\n).*?(<!-- end -->)", re.DOTALL)
 """A pattern that matches a generated table on the page, from ``<!-- table: NAME -->`` to ``<!-- end -->``."""
@@ -29,18 +24,6 @@ LEGEND = """\
 - Each rival runs with one seed, which is too little to compare rates. simulator/README.md explains the columns.
 - The soak counts operations, and under "held" locks. bench/soak/limits.py says how much a process may grow.
 """
-
-
-def file_of(name: str, folder: Path | None = None) -> Path:
-    """Return the JSON Lines file of the results ``name``, in ``folder`` or in their usual place."""
-    usual = FOLDER if name in TABLES else LONG_RUN
-    return (folder or usual) / f"{name}.jsonl"
-
-
-def load(name: str, folder: Path | None = None) -> list[Run]:
-    """Return the saved results ``name``. A missing file gives an empty list."""
-    path = file_of(name, folder)
-    return [json.loads(line) for line in path.read_text().splitlines()] if path.exists() else []
 
 
 def most(seen: int) -> float:
@@ -221,10 +204,5 @@ def written(page: str) -> str:
     return re.sub(PLACE, lambda one: f"{one[1]}\n{TABLES[one[2]]()}\n{one[3]}", page)
 
 
-def main() -> int:
+def write() -> None:
     PAGE.write_text(written(PAGE.read_text()))
-    return 0
-
-
-if __name__ == "__main__":
-    sys.exit(main())

@@ -1,4 +1,8 @@
-"""The parts of the whole run: what each one executes, and how its results are read."""
+"""Run every test, simulation, storm, soak and mutant, and save the results: ``make evidence``.
+
+That takes many hours, so each part is saved when it ends. The same command goes on with the parts that have not passed.
+Results that a page shows go to evidence/, and the others to build/evidence.
+"""
 
 import dataclasses
 import functools
@@ -7,9 +11,8 @@ import math
 import random
 import re
 import sys
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator, Sequence
 from pathlib import Path
-from typing import Any, NamedTuple
 from xml.etree import ElementTree
 
 from bench.soak.__main__ import HELD
@@ -21,32 +24,14 @@ from holdfast.lab.rivals.member import KEY
 from holdfast.lab.storm.targets import SITES
 from holdfast.lab.storm.workloads.counter import BARE, FENCED
 from simulator.protocols import KINDS, PROTOCOLS
-
-type Run = dict[str, Any]
-
-OUT = "build/results/part"
-"""The folder that a part writes its results to."""
+from tools.evidence.conductor import OUT, Outcome, Part
+from tools.evidence.results import Run, forget, load, save
 
 FOLDERS = ("commands", "contract", "core", "engines", "lab", "simulator", "store")
 """Each of these folders of tests is a part, and all other tests together are one."""
 
 MUTANTS = 100
 """The size of the sample of planted faults."""
-
-
-class Part(NamedTuple):
-    """A ``command`` of the whole run. ``read`` takes `OUT`, and returns the rows for the file of its ``kind``."""
-
-    kind: str
-    title: str
-    command: list[str]
-    read: Callable[[Path], list[Run]] = lambda _: []
-    only_measures: bool = False
-    """Whether the part has passed once it has its figures, whatever its command's exit code says of them."""
-
-    @property
-    def name(self) -> str:
-        return f"{self.kind}/{self.title}" if self.title else self.kind
 
 
 def parts(seeds: str = "1-200", minutes: float = 10) -> Iterator[Part]:
@@ -76,6 +61,26 @@ def parts(seeds: str = "1-200", minutes: float = 10) -> Iterator[Part]:
     seed = random.randrange(1_000, 1_000_000)
     command = ["make", "mutants", f"MUTANTS_ARGS=--afresh --sample {MUTANTS} --seed {seed} --json {OUT}/mutants.json"]
     yield Part("mutants", "", command, functools.partial(planted, seed), only_measures=True)
+
+
+def begin(every: Sequence[Part]) -> None:
+    """Forget the results of the last run. Those of the clusters are not saved here."""
+    for name in {"parts", *(part.kind for part in every)} - {"clusters"}:
+        forget(name)
+
+
+def due(every: Sequence[Part], names: Sequence[str] = ()) -> list[Part]:
+    """Return the parts at or below ``names``. Without names, return those that have not passed."""
+    if names:
+        return [part for part in every if any(f"{part.name}/".startswith(f"{name}/") for name in names)]
+    passed = {row["part"] for row in load("parts") if row["passed"]}
+    return [part for part in every if part.name not in passed]
+
+
+def record(part: Part, tested: str, outcome: Outcome) -> None:
+    if outcome.rows != []:  # a part without rows saves its results itself
+        save(part.kind, part.name, [{**row, "commit": tested} for row in outcome.rows or []])
+    save("parts", part.name, [{**outcome.about, "commit": tested}])
 
 
 def counted(out: Path) -> list[Run]:

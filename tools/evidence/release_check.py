@@ -5,7 +5,6 @@ share of the simulator's seeds, of the storms, of the clusters and of the real n
 The results go to evidence/README.md.
 """
 
-import argparse
 import random
 import subprocess
 import sys
@@ -16,10 +15,9 @@ from holdfast.lab.clusters import aims
 from holdfast.lab.clusters.catalog import scenarios
 from holdfast.lab.clusters.findings import ClusterFindings
 from holdfast.lab.storm.targets import SITES
-from tools import cluster_table, evidence_page
-from tools.evidence import commit, execute, save
-from tools.evidence_page import FOLDER, load
-from tools.evidence_parts import OUT, Part
+from tools import cluster_table
+from tools.evidence.conductor import OUT, Outcome, Part
+from tools.evidence.results import forget, load, save
 
 KIND = "release"
 SIMULATOR_SEEDS = 2
@@ -84,7 +82,7 @@ def parts(seed: int) -> Iterator[Part]:
 def ci_record() -> Path | None:
     """Return the record of a green `.ci/run` on the commit that is checked out, if there is one.
 
-    `main` and `go_on` make sure that the checkout has no other changes than the check's own results.
+    The conductor makes sure that the checkout has no other changes than the check's own results.
     """
     record = CI_RECORDS / _git("rev-parse", "HEAD").strip()
     return record if record.is_file() else None
@@ -113,58 +111,22 @@ def _draw_seeds(draw: random.Random, count: int) -> str:
     return f"{first}-{first + count - 1}"
 
 
-def begin(tested: str, seed: int, every: Sequence[Part], folder: Path = FOLDER) -> None:
+def begin(tested: str, seed: int, every: Sequence[Part]) -> None:
     """Replace the saved run by a run on the commit ``tested``, of which no part has a result yet."""
-    (folder / f"{KIND}.jsonl").unlink(missing_ok=True)
+    forget(KIND)
     for part in every:
-        save(KIND, part.title, [{"commit": tested, "seed": seed}], folder)
+        save(KIND, part.title, [{"commit": tested, "seed": seed}])
 
 
-def go_on(every: Sequence[Part], out: Path = Path(OUT), folder: Path = FOLDER) -> Iterator[Part]:
-    """Run the parts that have no result, and yield each when its result is saved.
+def due(every: Sequence[Part]) -> list[Part]:
+    """Return the parts that have no result.
 
-    A part that has failed is not run again. Its failure needs an explanation and a mend, and so a new commit.
+    A part that has failed is not run again. Its failure needs an explanation and a fix, and so a new commit.
     """
-    planned = {row["part"]: row for row in load(KIND, folder)}
-    for part in every:
-        row = planned[part.title]
-        if "passed" not in row:
-            print(f"holdfast: running {part.title}", flush=True)
-            outcome = execute(part, out)
-            if commit() != row["commit"]:
-                raise SystemExit("holdfast: the checkout has changed during the run, so this part does not count")
-            save(KIND, part.title, [{**row, **outcome.about}], folder)
-            yield part
+    finished = {row["part"] for row in load(KIND) if "passed" in row}
+    return [part for part in every if part.title not in finished]
 
 
-def main() -> int:
-    parser = argparse.ArgumentParser("python -m tools.release_check", description=__doc__)
-    parser.add_argument("--seed", type=int, help="begin a run with the share of this seed; by default a new seed")
-    parser.add_argument("--resume", action="store_true", help="go on with an interrupted run on the same commit")
-    parser.add_argument("--list", action="store_true", help="print the parts and their commands, and run nothing")
-    options = parser.parse_args()
-    saved = load(KIND)
-    tested = commit()
-    seed = random.randrange(1_000_000) if options.seed is None else options.seed
-    if options.resume:
-        if not saved or saved[0]["commit"] != tested:
-            parser.error("no run has begun on this commit: leave out --resume")
-        seed = saved[0]["seed"]
-    every = list(parts(seed))
-    if options.list:
-        print(*(f"{part.title}\n    {' '.join(part.command)}" for part in every), sep="\n")
-        return 0
-    if tested is None:
-        parser.error("commit your changes first, so that the results can name what was tested")
-    if not options.resume:
-        begin(tested, seed, every)
-    # A test of CI compares the page with the saved results, so the page is written whenever they change.
-    evidence_page.main()
-    for _ in go_on(every):
-        evidence_page.main()
-    print(f"\n{evidence_page.release()}")
-    return 0 if all(row["passed"] for row in load(KIND)) else 1
-
-
-if __name__ == "__main__":
-    sys.exit(main())
+def record(part: Part, tested: str, outcome: Outcome) -> None:
+    seed = load(KIND)[0]["seed"]
+    save(KIND, part.title, [{"commit": tested, "seed": seed, **outcome.about}])
