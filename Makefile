@@ -5,7 +5,6 @@ VENV        ?= .venv
 PYTHON      ?=
 ENGINE      ?=
 PYTEST_ARGS ?=
-BENCH_ARGS  ?=
 MINUTES     ?= 10
 SEEDS       ?= 1-200
 SIM_ARGS    ?=
@@ -48,7 +47,7 @@ PYTEST   = $(BIN)/python -m pytest $(PYTEST_OPTIONS)
 # Allow .pyc files. The tests start hundreds of processes, and each would otherwise recompile all of holdfast.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: help help-more venv demo test test-rest test-ci long mutants one-process test-all test-newest test-lowest test-servers test-newest-redis test-clusters test-network test-python test-traced test-windows test-without-linux sanitize servers generate blocking reference compile-tests check bench bench-choosing bench-placement bench-fleet bench-rush bench-busy-lock bench-availability rehearsal bench-store sim storm clusters soak pictures release-check evidence report dist docs clean
+.PHONY: help help-more venv demo test test-rest test-ci long mutants one-process test-all test-newest test-lowest test-servers test-newest-redis test-clusters test-network test-python test-traced test-windows test-without-linux sanitize servers generate blocking reference compile-tests check bench sim storm clusters soak pictures release-check evidence report dist docs clean
 .NOTPARALLEL:
 
 # Prints the targets that have a description, under their headings. The argument is awk's condition on a heading.
@@ -198,32 +197,8 @@ mutants: $(VENV)/.ready-test ## mutation testing: make 200 mutants by rule, and 
 
 ## Benchmarks
 
-bench: $(VENV)/.ready-bench ## compare lock libraries, 40 minutes; writes locks, servers and waiting in bench/results (ENGINE=redis BENCH_ARGS=--quick)
-	@$(BIN)/python -m bench.locks $(if $(ENGINE),--part '$(ENGINE)') $(BENCH_ARGS)
-
-bench-choosing: $(VENV)/.ready-bench ## measure a lock on each deployment, 5 minutes; writes the figures of `holdfast choose lock` and bench/results/choosing.md
-	@$(BIN)/python -m bench.choosing $(BENCH_ARGS)
-
-bench-placement: $(VENV)/.ready-bench ## compare hashing libraries, 15 minutes; writes bench/results/placement.md
-	@$(BIN)/python -m bench.placement $(BENCH_ARGS)
-
-bench-fleet: $(VENV)/.ready-bench ## benchmark leaders, partitions and a sale, 12 minutes; writes bench/results/fleet.md (ENGINE=redis, or BENCH_ARGS='--part sale')
-	@$(BIN)/python -m bench.fleet $(if $(ENGINE),--part '$(ENGINE)') $(BENCH_ARGS)
-
-bench-rush: $(VENV)/.ready-bench ## overload a lock with up to 10,000 callers, 13 minutes; writes bench/results/rush.md (ENGINE=redis, or BENCH_ARGS='--part trips')
-	@$(BIN)/python -m bench.rush $(if $(ENGINE),--part '$(ENGINE)') $(BENCH_ARGS)
-
-bench-busy-lock: $(VENV)/.ready-bench ## compare one busy lock with its peers and with a bare mutex, 18 minutes; writes bench/results/busy_lock.md (ENGINE=redis, or BENCH_ARGS='--part loop')
-	@$(BIN)/python -m bench.busy_lock $(if $(ENGINE),--part '$(ENGINE)') $(BENCH_ARGS)
-
-bench-availability: $(VENV)/.ready-bench ## count the seconds without service under 20 faults, about 45 minutes; writes bench/results/availability.md (BENCH_ARGS='--part waiter')
-	@$(BIN)/python -m bench.availability $(BENCH_ARGS)
-
-rehearsal: $(VENV)/.ready-test ## put the guide's settings for production through 6 faults in 6 hosts, 7 minutes; writes its table in bench/results/availability.md (BENCH_ARGS='--fault silent')
-	@$(BIN)/python -m bench.availability.rehearsal $(BENCH_ARGS)
-
-bench-store: $(VENV)/.ready-bench ## compare the store with RedisCluster and HashClient as nodes fail and join, and Django's cache backends, 8 minutes; writes bench/results/store.md (BENCH_ARGS='--part deaths')
-	@$(BIN)/python -m bench.store $(BENCH_ARGS)
+bench: $(VENV)/.ready-bench ## install the libraries that the benchmarks compare; then run `python -m bench NAME`
+	@$(BIN)/python -m bench --help
 
 ## Releases
 
