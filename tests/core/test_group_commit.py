@@ -82,8 +82,9 @@ def test_arguments_that_cannot_be_compared_do_not_stop_the_batches(process):
             process.queue(call, lambda lease, items: items, 1),
             process.queue(call, echo, 2, None),
             process.queue(call, echo, 3, Shelf(1)),
+            process.queue(call, echo, 4, 1),  # even the hashes are equal
         ]
-    assert [future.result(LONG_S) for future in futures] == [0, 1, 2, 3]
+    assert [future.result(LONG_S) for future in futures] == [0, 1, 2, 3, 4]
 
 
 def test_an_exception_that_every_batch_returns_does_not_collect_their_items(process):

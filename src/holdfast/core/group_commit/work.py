@@ -1,24 +1,44 @@
 """What a batch does with its items, and so which calls may share one."""
 
 from collections.abc import Callable, Hashable
-from typing import Any, NamedTuple
+from dataclasses import dataclass
+from typing import Any, override
 
 from ...errors import Misuse, shown
 
 
-class BatchWork(NamedTuple):
+@dataclass(slots=True)
+class BatchWork:
     """The function of a batch, and all that the batch's callers have to agree on."""
 
     args_hash: int
-    """This comes first, so that arguments are compared only if their hashes are equal, as in a `dict`.
-
-    An ``__eq__`` may raise for an object of another type. In a batch's thread, that would leave all callers waiting.
-    """
+    """Arguments are compared only if their hashes are equal, as in a `dict`."""
     function: Callable[..., Any]
     args: tuple[Any, ...]
     keywords: frozenset[tuple[str, Any]]
     max_size: int
     claim_options: Hashable
+
+    @override
+    def __eq__(self, other: object) -> bool:
+        try:
+            return (
+                isinstance(other, BatchWork)
+                and self.args_hash == other.args_hash
+                and self.function == other.function
+                and self.max_size == other.max_size
+                and self.claim_options == other.claim_options
+                and self.args == other.args
+                and self.keywords == other.keywords
+            )
+        except Exception:
+            # An argument's `__eq__` may raise for another type. In a batch's thread, that would leave all callers
+            # waiting. Separate batches are always correct.
+            return False
+
+    @override
+    def __hash__(self) -> int:
+        return self.args_hash
 
 
 def work_of(
