@@ -33,7 +33,7 @@ def _measure(part: Callable[[Choice], Iterator[Comparison]], options: argparse.N
 
 _PARTS = {
     "summary": plan.summary,
-    **{f"crowd-{engine}": functools.partial(plan.crowd, engine) for engine in peers.TITLES},
+    **{f"contention-{engine}": functools.partial(plan.contention, engine) for engine in peers.TITLES},
     "loop-redis": plan.loop,
     "http-redis": plan.http,
 }
@@ -68,9 +68,9 @@ def _parser() -> argparse.ArgumentParser:
     count = parts.positive(int)
     amount = parts.positive(float)
     add = parser.add_argument_group("other measurements", "With any of these, results are only printed.").add_argument
-    add("--api", dest="apis", nargs="+", choices=Choice.apis, help="of a crowd")
-    add("--delay", dest="delays_ms", nargs="+", type=float, metavar="MS", help="added to a crowd's round trips: 0 0.5")
-    add("--callers", nargs="+", type=count, metavar="N", help="in each process of a crowd: 4 32 200")
+    add("--api", dest="apis", nargs="+", choices=Choice.apis, help="in the contention parts")
+    add("--delay", dest="delays_ms", nargs="+", type=float, metavar="MS", help="added to each round trip: 0 0.5")
+    add("--callers", nargs="+", type=count, metavar="N", help="in each process: 4 32 200")
     add("--load", dest="multiples", nargs="+", type=amount, metavar="N", help="multiples of the calm rate: 1 3")
     add("--calm", dest="calm_per_s", type=amount, metavar="PER_S", help="the calm rate, instead of this tree's")
     add("--rounds", type=count, metavar="N", help="5 by default")

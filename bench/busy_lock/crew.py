@@ -114,15 +114,15 @@ class Crew:
 
     def _call_over_http(self, seconds: float, callers: int) -> list[Report]:
         connections = callers * len(self._ports)
-        with customers.connected(self._ports, connections) as crowd:
+        with customers.connected(self._ports, connections) as buyers:
             start = time.monotonic() + LEAD_IN_S
-            crowd.order_in_turn(connections, start + seconds, START_S)
-        sales = [order for order in crowd.orders if order.status == 200]
-        failed = [order for order in crowd.orders if order.status not in (200, 503)]
+            buyers.order_in_turn(connections, start + seconds, START_S)
+        sales = [order for order in buyers.orders if order.status == 200]
+        failed = [order for order in buyers.orders if order.status not in (200, 503)]
         report = Report(
             sales=sum(start <= order.answered < start + seconds for order in sales),
             confirmed=len(sales),
-            longest_s=max((order.answered - order.due for order in crowd.orders), default=0.0),
+            longest_s=max((order.answered - order.due for order in buyers.orders), default=0.0),
             cpu_s=0.0,
             errors=Counter(f"status {order.status}" if order.status else "unanswered order" for order in failed),
         )

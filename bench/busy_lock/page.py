@@ -71,11 +71,11 @@ def _has_tokens(rounds: Sequence[Round]) -> bool:
 def judge(results: Results) -> Iterator[Aim]:
     for part, comparisons in results.items():
         for comparison in comparisons:
-            if part.startswith("crowd") and comparison.delay_ms:
+            if part.startswith("contention") and comparison.delay_ms:
                 yield at_least(LEAST_OF_LIMIT, comparison, LOCK, LIMIT)
             elif part.startswith("loop"):
                 yield from _of_sticky(comparison)
-            elif part.startswith("crowd") or comparison.multiple == SPIKE_MULTIPLE:
+            elif part.startswith("contention") or comparison.multiple == SPIKE_MULTIPLE:
                 yield at_least(1.0, comparison, LOCK, comparison.peer)
 
 

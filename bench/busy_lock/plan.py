@@ -25,9 +25,9 @@ LIMIT = "limit"
 LOCK = "holdfast"
 STICKY = "holdfast, sticky"
 BATCHED = "holdfast, batched"
-CROWD_S = 0.5
-LARGE_CROWD = 100
-LARGE_CROWD_S = 1.5
+CONTENTION_S = 0.5
+MANY_CALLERS = 100
+MANY_CALLERS_S = 1.5
 """So many callers may time out, which a round shorter than their timeout would not show."""
 SUMMARY_THREADS = 4
 """The smallest load that is measured, and the one at which holdfast gains least over the peers."""
@@ -112,7 +112,7 @@ def subjects(engine: str, usual: Sequence[Kind], choice: Choice) -> dict[str, Su
     return found
 
 
-def crowd(engine: str, choice: Choice) -> Iterator[Comparison]:
+def contention(engine: str, choice: Choice) -> Iterator[Comparison]:
     """Compare two processes of many callers, each of which sells an item under the lock."""
     compared = subjects(engine, ("peer", "lock", "limit"), choice)
     with contextlib.ExitStack() as stack:
@@ -122,7 +122,7 @@ def crowd(engine: str, choice: Choice) -> Iterator[Comparison]:
             with _delayed(near_lock, delay_ms) as lock_url, _delayed(near_stock, delay_ms) as stock_url:
                 for api, callers in itertools.product(choice.apis, choice.callers):
                     setting = Setting(engine=engine, lock_url=lock_url, stock_url=stock_url, api=api, callers=callers)
-                    seconds = choice.seconds or (LARGE_CROWD_S if callers >= LARGE_CROWD else CROWD_S)
+                    seconds = choice.seconds or (MANY_CALLERS_S if callers >= MANY_CALLERS else CONTENTION_S)
                     rounds = in_loops(compared, setting, choice.rounds, seconds)
                     yield Comparison(engine, f"{delay_ms:g} ms, {api}, 2 × {callers}", rounds, delay_ms=delay_ms)
 
@@ -132,7 +132,7 @@ def summary(choice: Choice) -> Iterator[Comparison]:
     kinds = choice.kinds or ("peer", "lock", "sticky")
     usual = replace(choice, apis=("threads",), callers=(SUMMARY_THREADS,), kinds=kinds)
     for engine in peers.TITLES:
-        for comparison in crowd(engine, usual):
+        for comparison in contention(engine, usual):
             yield comparison._replace(condition=f"{ENGINES[engine].title}, {comparison.delay_ms:g} ms")
 
 

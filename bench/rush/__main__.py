@@ -1,6 +1,6 @@
 """Measure locks under overload: ``python -m bench rush``.
 
-A full run writes bench/results/rush.md and its picture. ``--quick`` runs fewer crowds, not shorter ones, because a
+A full run writes bench/results/rush.md and its picture. ``--quick`` runs fewer spikes, not shorter ones, because a
 lock only jams after the first timeouts. `bench.common.parts` has the options.
 """
 

@@ -25,7 +25,7 @@ DASHES = ("none", "7 4", "1 4", "10 4 1 4", "3 4")
 
 def chart(panels: Mapping[str, Sequence[Row]]) -> str:
     """Return an SVG picture of the rows with arrivals. The keys are the panels' titles."""
-    subjects = list(dict.fromkeys(row.crowd.load.subject for rows in panels.values() for row in rows))
+    subjects = list(dict.fromkeys(row.spike.load.subject for rows in panels.values() for row in rows))
     canvas = Canvas(TITLE, CAPTION)
     canvas.add(STYLE)
     canvas.text(MARGIN, 44, TITLE, "title")
@@ -35,7 +35,7 @@ def chart(panels: Mapping[str, Sequence[Row]]) -> str:
         left = MARGIN + LABELS + index % COLUMNS * PANEL_WIDTH
         top = TOP + index // COLUMNS * PANEL_HEIGHT
         canvas.text(left, top - 14, title, "name")
-        outcomes = [row.crowd for row in rows if row.crowd.load.arrivals_per_s]
+        outcomes = [row.spike for row in rows if row.spike.load.arrivals_per_s]
         _panel(canvas, outcomes, subjects, left=left, bottom=top + PLOT_HEIGHT)
     return canvas.svg(TOP + math.ceil(len(panels) / COLUMNS) * PANEL_HEIGHT - 28)
 

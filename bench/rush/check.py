@@ -1,7 +1,7 @@
 """A short rush for `make release-check`: ``python -m bench.rush.check``.
 
 It fails on a second holder, a stall, or an error such as `Unavailable`. It writes no page.
-Run it on an idle machine: a crowd that lacks the processor time for its own timeouts stalls too.
+Run it on an idle machine: callers that lack the processor time for their own timeouts stall too.
 """
 
 import argparse
@@ -17,11 +17,11 @@ STALLED_RATIO = 0.1
 
 
 def failures(row: plan.Row) -> Iterator[str]:
-    if overlaps := row.calm.overlaps + row.crowd.overlaps:
+    if overlaps := row.calm.overlaps + row.spike.overlaps:
         yield f"{overlaps} × a second holder"
     if row.ratio < STALLED_RATIO:
         yield f"a stall, at {row.ratio:.2f} × the rate of a few callers"
-    for error, count in (row.calm.errors + row.crowd.errors).items():
+    for error, count in (row.calm.errors + row.spike.errors).items():
         yield f"{count} × {error}"
 
 

@@ -1,4 +1,4 @@
-"""Run a crowd in processes of its own."""
+"""Run a spike in processes of its own."""
 
 import asyncio
 import contextlib
@@ -38,18 +38,18 @@ def measure(url: str, load: Load, *, has_bystander: bool = True) -> Outcome:
 
 
 def measure_with_recovery(url: str, load: Load) -> tuple[Outcome, Outcome | None]:
-    """Run a crowd, and then a few callers on the same clients and names, measured `RECOVERY_S` after it has gone.
+    """Run a spike, and then a few callers on the same clients and names, measured `RECOVERY_S` after it has ended.
 
-    The second outcome is None if the crowd has not gone within `LEAVING_S`.
+    The second outcome is None if the spike has not ended within `LEAVING_S`.
     """
     calm = load.calm()
     with _crew(url, [load, calm], has_bystander=True) as pipes:
-        crowd = _run(pipes, load, time.monotonic())
+        spike = _run(pipes, load, time.monotonic())
         try:
             answers(pipes, LEAVING_S)
         except TimeoutError:
-            return crowd, None
-        return crowd, _run(pipes, calm, time.monotonic() + RECOVERY_S - calm.warm_up_s)
+            return spike, None
+        return spike, _run(pipes, calm, time.monotonic() + RECOVERY_S - calm.warm_up_s)
 
 
 @contextlib.contextmanager
@@ -91,5 +91,5 @@ def answers(pipes: Sequence[Connection], timeout_s: float) -> list[Any]:
     """Return the next message of each process, or raise `TimeoutError`."""
     deadline = time.monotonic() + timeout_s
     if not all(pipe.poll(max(0.0, deadline - time.monotonic())) for pipe in pipes):
-        raise TimeoutError(f"a process of the crowd has not answered within {timeout_s:g} s")
+        raise TimeoutError(f"a process of the spike has not answered within {timeout_s:g} s")
     return [pipe.recv() for pipe in pipes]

@@ -1,4 +1,4 @@
-"""The description of one crowd."""
+"""The description of one load."""
 
 import functools
 import itertools
@@ -30,7 +30,7 @@ class Load:
     measured_s: float = 2.0
 
     def calm(self) -> Load:
-        """Return the load of a few callers that this crowd is compared with."""
+        """Return the load of a few callers that this spike is compared with."""
         few = replace(self, callers=FEW, arrivals_per_s=0.0, timeout_s=None, cancels=False)
         if self.subject == "rate limit":  # its calls come in bursts, so only a whole period gives its rate
             return few

@@ -11,7 +11,7 @@ from .tally import Hold, Report
 
 
 class Outcome(NamedTuple):
-    """What became of a crowd."""
+    """What became of the calls of one load."""
 
     load: Load
     offered_per_s: float

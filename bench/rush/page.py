@@ -67,12 +67,12 @@ def _kinds(found: Rows) -> str:
 
 def _worst(groups: Mapping[str, Rows]) -> str:
     """Return the harm on each engine. The keys of ``groups`` follow the engine's title."""
-    crowds = {
-        ENGINES[name].title + suffix: [row.crowd for row in rows]
+    spikes = {
+        ENGINES[name].title + suffix: [row.spike for row in rows]
         for suffix, found in groups.items()
         for name, rows in found.items()
     }
-    lines = [[title, *_harm(outcomes), *_bystander(outcomes)] for title, outcomes in crowds.items()]
+    lines = [[title, *_harm(outcomes), *_bystander(outcomes)] for title, outcomes in spikes.items()]
     return table(["", *_HARM, *_BYSTANDER], lines)
 
 
@@ -81,12 +81,12 @@ def _details(found: Rows, *, are_peers: bool) -> str:
     lines = [
         [
             ENGINES[name].title,
-            f"{row.crowd.load.subject}: {row.title}" if are_peers else row.title,
+            f"{row.spike.load.subject}: {row.title}" if are_peers else row.title,
             f"{row.calm.served_per_s:,.0f}",
-            f"{row.crowd.offered_per_s:,.0f}",
+            f"{row.spike.offered_per_s:,.0f}",
             _served(row),
-            *_harm([row.crowd]),
-            *([] if are_peers else _bystander([row.crowd])),
+            *_harm([row.spike]),
+            *([] if are_peers else _bystander([row.spike])),
         ]
         for name, rows in found.items()
         for row in rows
@@ -95,7 +95,7 @@ def _details(found: Rows, *, are_peers: bool) -> str:
 
 
 def _served(row: Row) -> str:
-    return f"{row.crowd.served_per_s:,.0f} ({row.ratio:.2f})"
+    return f"{row.spike.served_per_s:,.0f} ({row.ratio:.2f})"
 
 
 def _harm(outcomes: Sequence[Outcome]) -> list[object]:

@@ -1,4 +1,4 @@
-"""The parts of the bench. Most crowds differ from `RUSH` in one respect, since all combinations would take hours."""
+"""The parts of the bench. Most spikes differ from `RUSH` in one respect, since all combinations would take hours."""
 
 from dataclasses import replace
 from typing import NamedTuple
@@ -14,7 +14,7 @@ from .subjects import OF_TASKS
 RUSH = Load(callers=1000, timeout_s=1.0)
 LARGEST = replace(RUSH, callers=10_000, timeout_s=5.0, warm_up_s=7.0, measured_s=5.0)
 THRONG = replace(RUSH, callers=LARGEST.callers, warm_up_s=4.0)
-CROWDS = (
+SPIKES = (
     RUSH,
     replace(RUSH, cancels=True),
     replace(RUSH, timeout_s=None, measured_s=4.0),  # waiters first renew their claims after about 5 s
@@ -35,15 +35,15 @@ HAND_OVERS = {
 
 
 class Row(NamedTuple):
-    """A crowd beside a few callers of the same subject."""
+    """A spike beside a few callers of the same subject."""
 
     title: str
     calm: Outcome
-    crowd: Outcome
+    spike: Outcome
 
     @property
     def ratio(self) -> float:
-        return self.crowd.served_per_s / self.calm.served_per_s
+        return self.spike.served_per_s / self.calm.served_per_s
 
 
 class _Series:
@@ -73,27 +73,27 @@ class _Series:
 
     def add_with_recovery(self, load: Load) -> None:
         calm = self.calm(load)
-        crowd, afterwards = crew.measure_with_recovery(self._url, load)
-        self._note(Row(str(load), calm, crowd))
+        spike, afterwards = crew.measure_with_recovery(self._url, load)
+        self._note(Row(str(load), calm, spike))
         if afterwards is None:
-            crowd.errors["crowd that did not leave"] += 1
+            spike.errors["spike that did not end"] += 1
         else:
             self._note(Row(AFTERWARDS, calm, afterwards))
 
     def _note(self, row: Row) -> None:
-        say(f"  {row.crowd.load.subject}: {row.title}: {row.crowd.served_per_s:,.0f}/s, {row.ratio:.2f} ×")
+        say(f"  {row.spike.load.subject}: {row.title}: {row.spike.served_per_s:,.0f}/s, {row.ratio:.2f} ×")
         self.rows.append(row)
 
 
 def locks(engine: RushEngine, is_quick: bool) -> list[Row]:
-    crowds = [RUSH] if is_quick else CROWDS
+    spikes = [RUSH] if is_quick else SPIKES
     with engine.serve() as url:
         series = _Series(url)
-        # A new server is slow at first, and so is one that clears up after a crowd. Both would flatter the ratios.
+        # A new server is slow at first, and so is one that clears up after a spike. Both would flatter the ratios.
         crew.measure(url, RUSH.calm())
-        for load in reversed(crowds):
+        for load in reversed(spikes):
             series.calm(load)
-        for load in crowds:
+        for load in spikes:
             series.add(load)
         series.add_arrivals(RUSH, is_quick)
         series.add(THRONG)
@@ -102,7 +102,7 @@ def locks(engine: RushEngine, is_quick: bool) -> list[Row]:
 
 
 def production(engine: RushEngine) -> list[Row]:
-    """Measure the hardest crowds with the guide's settings for production, and the hook for Prometheus."""
+    """Measure the hardest spikes with the guide's settings for production, and the hook for Prometheus."""
     like = replace(RUSH, subject="lock for production")
     with engine.serve() as url:
         series = _Series(url)

@@ -1,4 +1,4 @@
-"""What a crowd calls: holdfast's kinds of locks, and the peers.
+"""What the callers use: holdfast's kinds of locks, and the peers.
 
 Each is a function of a client, a name, a timeout, and the work to do once the caller is admitted.
 """
@@ -111,7 +111,7 @@ async def _client_for_production(url: str) -> AsyncIterator[holdfast.aio.Client]
 
 
 def _redis_client(url: str) -> redis.asyncio.Redis:
-    # With the default size, the pool would refuse a crowd before the lock does.
+    # With the default size, the pool would refuse callers before the lock does.
     return redis.asyncio.Redis.from_url(url, max_connections=10_000)
 
 

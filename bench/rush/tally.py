@@ -44,7 +44,7 @@ class Report(NamedTuple):
 
 
 class Tally:
-    """The notes of one load. Threads share it without a mutex, which a crowd would queue for, so it only appends."""
+    """The notes of one load. Threads share it without a mutex, which they would queue for, so it only appends."""
 
     def __init__(self, load: Load, leases: Sequence[holdfast.Lease | holdfast.aio.Lease]) -> None:
         self.load = load

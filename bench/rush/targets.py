@@ -27,18 +27,18 @@ def judge(results: Results) -> Iterator[Aim]:
 
 
 def _has_aims(load: Load, is_quick: bool) -> bool:
-    """Return whether more than safety is asked of a crowd. The figures of the others are only published."""
+    """Return whether more than safety is asked of a spike. The figures of the others are only published."""
     return load.callers < LARGEST.callers and not load.cancels and (load.names == 1 or is_quick)
 
 
 def of_rows(where: str, rows: Sequence[Row], is_quick: bool = True) -> Iterator[Aim]:
-    yield _at_most(f"{where}: overlaps", 0, sum(row.calm.overlaps + row.crowd.overlaps for row in rows))
-    rows = [row for row in rows if _has_aims(row.crowd.load, is_quick)]
+    yield _at_most(f"{where}: overlaps", 0, sum(row.calm.overlaps + row.spike.overlaps for row in rows))
+    rows = [row for row in rows if _has_aims(row.spike.load, is_quick)]
     for row in rows:
         least = LEAST_RATIOS.get(row.title, LEAST_RATIO)
         yield Aim(f"{where}: {row.title}", f"≥ {least:g} × {FEW} callers", f"{row.ratio:.2f}", row.ratio >= least)
     calm = {row.calm.load: row.calm for row in rows}
-    outcomes = [*calm.values(), *(row.crowd for row in rows)]
+    outcomes = [*calm.values(), *(row.spike for row in rows)]
     yield _at_most(f"{where}: latest timeout, s", MOST_LATE_S, max(outcome.late_s for outcome in outcomes))
     yield _at_most(f"{where}: other errors", 0, sum(outcome.errors.total() for outcome in outcomes))
     yield _at_most(f"{where}: bystander's lost leases", 0, sum(outcome.leases_lost for outcome in outcomes))

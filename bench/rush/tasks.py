@@ -1,4 +1,4 @@
-"""One process's part of a crowd of asyncio tasks."""
+"""One process's part of a spike of asyncio tasks."""
 
 import asyncio
 import contextlib
@@ -24,15 +24,15 @@ async def serve(url: str, prefix: str, loads: Sequence[Load], pipe: Connection, 
         leases = []
         has_bystander = has_bystander and isinstance(client, holdfast.aio.Client)
         if has_bystander:
-            # In a block, the loss of this lease would cancel the crowd.
+            # In a block, the loss of this lease would cancel the spike.
             leases.append(await client.lock(f"{prefix}-held", ttl_s=BYSTANDER_TTL_S).acquire())
             with contextlib.suppress(holdfast.Unsupported):  # a quorum that does not sync has no elections
                 leases.append(await client.election(f"{prefix}-led", BYSTANDER_TTL_S).campaign())
         for load in loads:
-            await _Crowd(client, prefix, Tally(load, leases)).run(pipe, has_bystander)
+            await _Callers(client, prefix, Tally(load, leases)).run(pipe, has_bystander)
 
 
-class _Crowd:
+class _Callers:
     """The tasks of one load."""
 
     def __init__(self, client: holdfast.aio.Client, prefix: str, tally: Tally) -> None:

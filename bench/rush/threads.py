@@ -1,4 +1,4 @@
-"""One process's part of a crowd of threads."""
+"""One process's part of a spike of threads."""
 
 import contextlib
 import os
@@ -26,10 +26,10 @@ def serve(url: str, prefix: str, loads: Sequence[Load], pipe: Connection, *, has
             with contextlib.suppress(holdfast.Unsupported):  # a quorum that does not sync has no elections
                 leases.append(client.election(f"{prefix}-led", BYSTANDER_TTL_S).campaign())
         for load in loads:
-            _Crowd(client, prefix, Tally(load, leases)).run(pipe, has_bystander)
+            _Callers(client, prefix, Tally(load, leases)).run(pipe, has_bystander)
 
 
-class _Crowd:
+class _Callers:
     """The threads of one load."""
 
     def __init__(self, client: holdfast.Client, prefix: str, tally: Tally) -> None:

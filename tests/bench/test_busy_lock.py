@@ -15,7 +15,7 @@ from bench.common.parts import Origin
 from tools import summary_tables
 
 USUAL = Round(sales_per_s=100, longest_s=0.5, in_a_row=2, cpu_s=1e-4, has_tokens=True, faults=Counter())
-ONE_CELL = ["--part", "crowd-redis", "--delay", "0", "--callers", "4", "--rounds", "1", "--seconds", "0.1"]
+ONE_CELL = ["--part", "contention-redis", "--delay", "0", "--callers", "4", "--rounds", "1", "--seconds", "0.1"]
 
 WITH_ONE_TOKEN = f"""
 import contextlib, pathlib, types
@@ -54,9 +54,11 @@ def missed(part: str, comparison: Comparison) -> list[str]:
         ([100, 100, 100], [0, 0, 0], ["≥ 0.85 × limit"]),
     ],
 )
-def test_a_crowd_is_judged_by_the_median_of_pairs(ours: list[float], limit: list[float], expected: list[str]) -> None:
+def test_contention_is_judged_by_the_median_of_pairs(
+    ours: list[float], limit: list[float], expected: list[str]
+) -> None:
     rounds = {LOCK: selling(*ours), LIMIT: selling(*limit)}
-    assert missed("crowd-redis", Comparison("redis", "far", rounds, delay_ms=0.5)) == expected
+    assert missed("contention-redis", Comparison("redis", "far", rounds, delay_ms=0.5)) == expected
 
 
 @pytest.mark.parametrize(

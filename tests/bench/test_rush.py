@@ -66,7 +66,7 @@ def test_a_report_has_timeouts_errors_lost_leases_and_calls_that_hang() -> None:
 @pytest.mark.parametrize(
     ("harm", "aim"),
     [
-        ({"served_per_s": 59}, "crowd"),
+        ({"served_per_s": 59}, "spike"),
         ({"late_s": 1}, "latest timeout, s"),
         ({"errors": Counter(Unavailable=1)}, "other errors"),
         ({"overlaps": 1}, "overlaps"),
@@ -75,7 +75,7 @@ def test_a_report_has_timeouts_errors_lost_leases_and_calls_that_hang() -> None:
     ],
 )
 def test_each_kind_of_harm_misses_its_own_aim(harm: dict[str, Any], aim: str) -> None:
-    judged = targets.of_rows("Redis", [plan.Row("crowd", CALM, CALM._replace(**harm))])
+    judged = targets.of_rows("Redis", [plan.Row("spike", CALM, CALM._replace(**harm))])
     assert [verdict.what for verdict in judged if not verdict.holds] == [f"Redis: {aim}"]
 
 
@@ -91,7 +91,7 @@ def test_each_kind_of_harm_misses_its_own_aim(harm: dict[str, Any], aim: str) ->
 def test_the_short_rush_fails_on_harm_but_not_on_timeouts(
     harm: dict[str, Any], code: int, verdict: str, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    monkeypatch.setattr(plan, "short_rush", lambda _: [plan.Row("crowd", CALM, CALM._replace(**harm))])
+    monkeypatch.setattr(plan, "short_rush", lambda _: [plan.Row("spike", CALM, CALM._replace(**harm))])
     assert check.main([]) == code
     assert verdict in capsys.readouterr().out
 
@@ -110,11 +110,11 @@ def test_the_page_and_the_picture_show_a_lock_that_serves_nobody(measured: Path)
 
 @pytest.mark.slow
 @pytest.mark.parametrize("load", [Load(api="threads", callers=20), Load(callers=20, cancels=True)], ids=str)
-def test_an_impatient_crowd_is_refused_and_a_few_callers_are_served_afterwards(load: Load) -> None:
+def test_a_spike_of_impatient_callers_is_refused_and_a_few_callers_are_served_afterwards(load: Load) -> None:
     with ENGINES["sqlite"].serve() as url:
-        crowd, afterwards = crew.measure_with_recovery(url, replace(load, processes=2, timeout_s=0.005))
-    assert crowd.refused
+        spike, afterwards = crew.measure_with_recovery(url, replace(load, processes=2, timeout_s=0.005))
+    assert spike.refused
     assert afterwards is not None
     assert afterwards.served_per_s
     assert not afterwards.refused
-    assert not crowd.overlaps + afterwards.overlaps
+    assert not spike.overlaps + afterwards.overlaps

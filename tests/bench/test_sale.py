@@ -89,10 +89,10 @@ def test_a_shop_refuses_beyond_its_bound_and_sells_once_its_lock_is_free(redis_u
     item = f"tea of {title}"  # the killed workers of another case may have left claims
     sale = shop.Sale(item, lock_url=redis_url, stock_url=redis_url)
     callers = shop.WORKERS * (MAX_WAITERS + 4)
-    with shop.opened(plan.PAIRED_SHOPS[title], sale) as ports, customers.connected(ports, callers) as crowd:
+    with shop.opened(plan.PAIRED_SHOPS[title], sale) as ports, customers.connected(ports, callers) as buyers:
         with holdfast.connect(redis_url) as client, client.lock(item):
-            crowd.order_in_turn(callers, time.monotonic() + 0.2)
-        assert {order.status for order in crowd.orders} <= {503, None}
-        assert min(order.answered - order.due for order in crowd.orders) < shop.TIMEOUT_S  # refused, not timed out
-        crowd.order_at_random(200, time.monotonic() + 0.3)
-    assert 200 in {order.status for order in crowd.orders}
+            buyers.order_in_turn(callers, time.monotonic() + 0.2)
+        assert {order.status for order in buyers.orders} <= {503, None}
+        assert min(order.answered - order.due for order in buyers.orders) < shop.TIMEOUT_S  # refused, not timed out
+        buyers.order_at_random(200, time.monotonic() + 0.3)
+    assert 200 in {order.status for order in buyers.orders}

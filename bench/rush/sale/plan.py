@@ -112,15 +112,15 @@ def offer(ports: Sequence[int], per_s: float | None, measured_s: float, recorded
     ``recorded`` returns the shop's own count of its sales.
     """
     connections = FEW if per_s is None else min(MOST_CONNECTIONS, FEW + round(per_s * POOL_S))
-    with customers.connected(ports, connections) as crowd:
-        crowd.order_in_turn(FEW, time.monotonic() + FIRST_ORDERS_S)
+    with customers.connected(ports, connections) as buyers:
+        buyers.order_in_turn(FEW, time.monotonic() + FIRST_ORDERS_S)
         start = time.monotonic() + WARM_UP_S
         end = start + measured_s
         if per_s is None:
-            crowd.order_in_turn(FEW, end)
+            buyers.order_in_turn(FEW, end)
         else:
-            crowd.order_at_random(per_s, end)
-        return count(crowd.orders, start, end, recorded())
+            buyers.order_at_random(per_s, end)
+        return count(buyers.orders, start, end, recorded())
 
 
 def measure(shop: Shop, urls: Urls, per_s: float | None) -> Trial:
