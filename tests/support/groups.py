@@ -37,7 +37,7 @@ GROUPS = (
         "protocols",
         90,
         ("core", "runtime"),
-        without(r"test_(interrupts.*|signal_handlers|crowds|overload|many_members|once_deploys)\.py"),
+        without(r"test_(interrupts.*|signal_handlers|many_waiters|overload|many_members|once_deploys)\.py"),
     ),
     Group(
         "both APIs",
