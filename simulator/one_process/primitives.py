@@ -1,6 +1,6 @@
 """Replaces the clocks, mutexes, threads and chance of the standard library by those of the scheduler.
 
-The replacements sit below holdfast, so they need only one of its inner names: the local that tells a thread's end.
+The replacements sit below holdfast, so they need none of its inner names.
 """
 
 import _thread
@@ -175,7 +175,6 @@ def activate(scheduler: Scheduler, seed: int) -> None:
     def start_bare(function: Callable[..., object], args: tuple[Any, ...]) -> None:
         threading.Thread(target=function, args=args, name="bare-thread", daemon=True).start()
 
-    sys.modules["holdfast._insides.threads_and_tasks"]._local = Local()  # type: ignore[attr-defined]
     chance = random.Random(seed)
     for owner, name, virtual in (
         (threading.Thread, "__init__", init),

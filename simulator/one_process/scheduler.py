@@ -121,7 +121,8 @@ class Scheduler:
 
     def _take_over(self, scheduled: ScheduledThread) -> None:
         scheduled.baton.acquire()
-        # Otherwise `threading.enumerate` would depend on how quickly a thread dies.
+        # Otherwise `threading.enumerate` would depend on how quickly a thread dies. So would the end of the real
+        # thread-local values, by which holdfast tells that a thread has ended.
         while self._ended:
             _join(self._ended.pop())
 
