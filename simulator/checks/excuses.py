@@ -83,7 +83,7 @@ The following belong to the promises themselves, so the checks accept them witho
   listener that it is cut off).
 - ``agreement``: on a quorum, news that is late by the pause between polls, at most 0.4 TTL (a waiter that is not woken
   finds a free lock by polling).
-- ``agreement``: on SQLite, news that is late by 0.5 ms for each claim (a crowd can overflow the socket for signals many
+- ``agreement``: on SQLite, news that is late by 0.5 ms for each claim (a burst can overflow the socket for signals many
   times a second).
 - ``agreement``: on a document store, news that is late by the pause between polls and 0.3 s for drift, and on a slow
   one by two writes of each task (clients poll, and each of the others may get its write in first).
@@ -209,7 +209,7 @@ EXCUSES: dict[str, Excuse] = {
     "connections: cancelled handshake": Excuse((A.RUNNING, A.CONNECTED), own_host=True),
     "patience": Excuse((A.HOST_CLOCK, *DELAYS), own_host=True),
     "promises: an extended lease lasts as long as was asked": Excuse((*RENEWED, A.QUICK), own_host=True),
-    "promises: a crowd is not taken for an outage": Excuse(CALM, during=True),
+    "promises: an overload is not taken for an outage": Excuse(CALM, during=True),
     "promises: a lease without progress ends": Excuse((A.RUNNING,), own_host=True),  # timed by the host's own clock
     "promises: a holder finds itself among the holders": Excuse(RENEWED, own_host=True),
     # A waiter whose claim has expired queues anew, and the engine times only its new claim.

@@ -20,7 +20,7 @@ Programs also pass acquisitions on. ``--help`` lists all features; these four ar
 - ``stall``: A thread stands still in a call, wherever CPython could switch threads. A worker's whole release fits into
   the stall.
 
-With the word ``crowd``, three to five more threads or tasks acquire or try the lock at once, and the thresholds of
+With the word ``overload``, three to five more threads or tasks acquire or try the lock at once, and the thresholds of
 overload are lowered. Interruptions, signal handlers and closes then meet callers that wait inside the process, take
 over a place in the queue, or share an answer.
 

@@ -52,10 +52,10 @@ PASSING_WORDS = {
 }
 """More words, about acquisitions that are passed on. A seed that draws none keeps the program that `WORDS` give it."""
 
-OVERLOAD_WORDS = {"crowd": "several callers ask at once, and so few count as overload"}
+OVERLOAD_WORDS = {"overload": "several callers ask at once, and so few count as overload"}
 """This word is drawn by itself too, and more rarely, since its programs take longer."""
 
-BATCH_WORDS = {"batched": "callers submit items to batched; other words add only disturbances, crowd and close"}
+BATCH_WORDS = {"batched": "callers submit items to batched; other words add only disturbances, overload and close"}
 """No seed draws this word. A program that needs it comes from `batches`."""
 
 NOTHING_ELSE = "nothing-else"
@@ -87,7 +87,8 @@ def draw(seed: int, *, needs: Collection[str] = ()) -> Plan:
     words = {word for word in WORDS if random.random() < (0.45 if word in _ONLY_WITH else 0.3)}
     passing = Random(f"passing {seed}")
     words |= {word for word in PASSING_WORDS if passing.random() < 0.25}
-    words |= {word for word in OVERLOAD_WORDS if Random(f"{word} {seed}").random() < 0.1}
+    if Random(f"crowd {seed}").random() < 0.1:  # another text would give some seeds another program
+        words.add("overload")
     words = {word for word in words if host in _ONLY_WITH.get(word, HOSTS) and NOTHING_ELSE not in needs}
     if "batched" in needs:
         return batches.draw(seed, frozenset({*words, host, *needs}))
@@ -130,8 +131,8 @@ class _Author:
             self._steps(random.randint(1, 5) if number else random.randint(3, 6), 0, [], is_main=not number)
             for number in range(random.randint(2, 3))
         ]
-        if "crowd" in self._words:
-            actors[0] = (*self._crowd(), *actors[0])
+        if "overload" in self._words:
+            actors[0] = (*self._burst(), *actors[0])
         latencies_s = tuple(random.choice((0.0, 0.001, 0.001, 0.004)) for _ in range(5))
         chance = random.choice((0.001, 0.003, 0.01, 0.03))
         return Plan(seed, self._words, tuple(self._locks), tuple(actors), latencies_s, chance)
@@ -188,7 +189,7 @@ class _Author:
             return [self._sleep()]
         return [Step(verb, target=self._client(), amount=random.randrange(CELLS) if verb == "read" else 0)]
 
-    def _crowd(self) -> list[Step]:
+    def _burst(self) -> list[Step]:
         """Draw the start of several callers, and calls of the main actor among them, since only that gets signals."""
         random = self._random
         try_share = random.choice((0.0, 0.2, 0.8))
@@ -196,7 +197,7 @@ class _Author:
         return [Step("children", "leave", bodies=bodies), *self._visits(try_share, is_main=True)]
 
     def _visits(self, try_share: float, *, is_main: bool) -> Iterable[Step]:
-        """Draw what one caller of a crowd does. Most holds are short, and a few make the others time out."""
+        """Draw what one caller of a burst does. Most holds are short, and a few make the others time out."""
         random = self._random
         for _ in range(random.randint(1, 2) + is_main):
             work = Step("sleep", amount=random.choices((0.001, 0.02, 0.7, TIMEOUT_S), (8, 8, 2, 1))[0])
@@ -273,7 +274,7 @@ class _Author:
             return step  # the exception may come before the wrapper's call has told holdfast of the exit
         is_detached = at_exit and any((one.verb, one.lease) == ("detach", step.lease) for one in step.bodies[0])
         lengths = (3, 6, 16) if kind == "cancel" else (25,) if is_detached else (12, 25, 60, 150, 300)
-        if "crowd" in self._words and kind != "cancel" and not at_exit:
+        if "overload" in self._words and kind != "cancel" and not at_exit:
             lengths = (100, 150, 200, 300)  # the way through a local queue comes after the first places of a call
         most = 1 if step.verb == "sleep" else random.choice(lengths)
         places = [random.randrange(most)]

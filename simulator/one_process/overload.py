@@ -1,4 +1,4 @@
-"""Makes a handful of callers overload a lock, in the programs that have the word ``crowd``."""
+"""Makes a handful of callers overload a lock, in the programs that have the word ``overload``."""
 
 from random import Random
 

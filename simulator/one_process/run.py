@@ -47,7 +47,7 @@ def run(plan: Plan, database: Database, url: str, finish: Callable[[Outcome], No
         _fill_cells(outsider)
     connect: Any = aio.connect if plan.is_async else holdfast.connect
     stage = Stage(plan, scheduler, ledger, [connect(url, owner=f"hf{number}") for number in range(2)])
-    if "crowd" in plan.words:
+    if "overload" in plan.words:
         overload.lower_thresholds(plan.seed)
     scheduler.may_switch = True
     scheduler.trace()

@@ -118,10 +118,10 @@ class ReadWrite(Workload):
         return await release_lease(host, held)
 
 
-class Crowd(ReadWrite):
+class ManyReaders(ReadWrite):
     """Dozens of tasks on each host read, and few write, so that one release admits more waiters than a batch has."""
 
-    protocol = "crowd"
+    protocol = "crowd"  # a new name would give each seed another plan
     writers = 0.05
     most_rounds = 1
     tasks = (4, 4, 4, 8, 8, 8, 8, 60)

@@ -34,7 +34,7 @@ from tests.support.slow_server import COST_S, PATIENCE_S, SlowServer, run
 
 MANY = 500
 TTL_S = 3.0
-"""The requests of the whole crowd take longer than this."""
+"""The requests of all callers together take longer than this."""
 
 
 async def start_waiters(client: aio.Client, size: int) -> list[asyncio.Task[aio.Lease]]:
@@ -54,7 +54,7 @@ async def start_waiters(client: aio.Client, size: int) -> list[asyncio.Task[aio.
 
 
 @pytest.mark.parametrize("holder", ["same client", "other client"])
-def test_a_crowd_that_comes_checks_and_leaves_at_once_does_not_flood_the_engine(holder: str) -> None:
+def test_many_waiters_that_come_check_and_leave_at_once_do_not_flood_the_engine(holder: str) -> None:
     async def scenario(server: SlowServer, client: aio.Client) -> None:
         async with server.connect() as other:
             lease = await (client if holder == "same client" else other).lock("x", ttl_s=TTL_S).acquire()
@@ -73,7 +73,7 @@ def test_a_crowd_that_comes_checks_and_leaves_at_once_does_not_flood_the_engine(
     run(scenario)
 
 
-def test_a_crowd_on_sqlite_leaves_room_for_other_tasks_although_its_calls_never_suspend(tmp_path: Path) -> None:
+def test_many_waiters_on_sqlite_leave_room_for_other_tasks_although_their_calls_never_suspend(tmp_path: Path) -> None:
     async def main() -> None:
         async with aio.connect(f"sqlite:///{tmp_path}/locks.db") as client, client.lock("x", ttl_s=3600):
             tries = [asyncio.create_task(client.lock("x").try_acquire()) for _ in range(MANY)]
@@ -86,7 +86,7 @@ def test_a_crowd_on_sqlite_leaves_room_for_other_tasks_although_its_calls_never_
     asyncio.run(main())
 
 
-def test_only_a_few_of_a_crowd_ask_for_signals_and_the_others_follow_when_one_has_them() -> None:
+def test_only_a_few_of_many_waiters_ask_for_signals_and_the_others_follow_when_one_has_them() -> None:
     async def scenario(server: SlowServer, client: aio.Client) -> None:
         session, asked = client.session, []
         listen = session.runtime.link.listen
@@ -104,7 +104,7 @@ def test_only_a_few_of_a_crowd_ask_for_signals_and_the_others_follow_when_one_ha
     run(scenario)
 
 
-def test_a_crowd_waits_past_its_patience_while_the_engine_answers() -> None:
+def test_many_callers_wait_past_their_patience_while_the_engine_answers() -> None:
     async def scenario(server: SlowServer, client: aio.Client) -> None:
         leases = await asyncio.gather(*(client.lock(str(number), ttl_s=600).acquire() for number in range(MANY)))
         assert asyncio.get_running_loop().time() > PATIENCE_S
@@ -114,14 +114,14 @@ def test_a_crowd_waits_past_its_patience_while_the_engine_answers() -> None:
     run(scenario)
 
 
-def test_a_caller_behind_a_crowd_waits_little_longer_than_its_timeout() -> None:
+def test_a_caller_behind_many_others_waits_little_longer_than_its_timeout() -> None:
     async def scenario(server: SlowServer, client: aio.Client) -> None:
-        crowd = asyncio.gather(*(client.lock(str(number), ttl_s=600).acquire() for number in range(MANY)))
+        acquires = asyncio.gather(*(client.lock(str(number), ttl_s=600).acquire() for number in range(MANY)))
         await asyncio.sleep(0.01)
         with contextlib.suppress(Unavailable):
             await client.lock("last").acquire(timeout_s=0.5)
         assert asyncio.get_running_loop().time() < 0.5 + pacer.SLOT_S + 1.0 < MANY * COST_S
-        await crowd
+        await acquires
 
     run(scenario)
 
@@ -139,7 +139,7 @@ def test_requests_that_hang_on_one_node_keep_no_turn_from_those_to_the_others() 
 
 
 @pytest.mark.parametrize(("timeout_s", "fails_after_s"), [(None, PATIENCE_S), (1.5, 1.5)])
-def test_the_last_of_a_crowd_is_told_in_time_that_the_engine_is_silent(
+def test_the_last_of_many_waiters_is_told_in_time_that_the_engine_is_silent(
     timeout_s: float | None, fails_after_s: float
 ) -> None:
     async def scenario(server: SlowServer, client: aio.Client) -> None:
@@ -306,7 +306,7 @@ def test_waiters_stand_back_only_while_a_holder_is_late() -> None:
     assert calls_of(due, 3.0)[-1].claims == late
 
 
-def test_a_crowd_that_keeps_missing_signals_is_checked_a_few_times_and_once_after_the_last() -> None:
+def test_many_waiters_that_keep_missing_signals_are_checked_a_few_times_and_once_after_the_last() -> None:
     async def scenario(server: SlowServer, client: aio.Client) -> None:
         first = await client.lock("x", ttl_s=600).acquire()
         waits = await start_waiters(client, MANY)

@@ -1,4 +1,4 @@
-"""What callers of `once` see in a crowd, in a transaction, and when a lease is lost. The time is virtual."""
+"""What callers of `once` see among many duplicates, in a transaction, and when a lease is lost. The time is virtual."""
 
 import asyncio
 from types import SimpleNamespace
@@ -132,19 +132,19 @@ class Inside(CountsInside):
         self.waiting += change
 
 
-async def crowd(hf, **options):
+async def start_duplicates(hf, **options):
     """Start three calls more than may wait at the lock, and return their tasks."""
     tasks = [asyncio.create_task(hf.once("k", **options).call(seven)) for _ in range(AT_LOCK + 3)]
     await hf.clock.advance(0)
     return tasks
 
 
-def test_only_a_few_duplicates_of_a_crowd_ask_for_the_lock_and_all_get_the_result():
+def test_only_a_few_of_many_duplicates_ask_for_the_lock_and_all_get_the_result():
     inside = Inside()
 
     async def scenario(hf):
         async with hf.other().lock("k"):
-            tasks = await crowd(hf)
+            tasks = await start_duplicates(hf)
             queued = len(await hf.lock("k").waiters())
             assert len(hf.session.local_queues["lock:k"].callers) == AT_LOCK - 1  # the first has found none
             assert (queued, inside.waiting) == (2, len(tasks) - 2)
@@ -155,10 +155,10 @@ def test_only_a_few_duplicates_of_a_crowd_ask_for_the_lock_and_all_get_the_resul
     AIO.run(scenario, hooks=[inside])
 
 
-def test_the_wait_inside_a_crowd_counts_towards_the_timeout():
+def test_the_wait_inside_the_client_counts_towards_the_timeout():
     async def scenario(hf):
         async with hf.other().lock("k"):
-            early = await crowd(hf, timeout_s=5)
+            early = await start_duplicates(hf, timeout_s=5)
             late = asyncio.create_task(hf.once("k", timeout_s=8).call(seven))
             await hf.clock.advance(7)
             assert [type(task.exception()) for task in early] == [AcquireTimeout] * len(early)
@@ -169,11 +169,11 @@ def test_the_wait_inside_a_crowd_counts_towards_the_timeout():
     AIO.run(scenario)
 
 
-def test_closing_the_client_ends_the_wait_of_a_whole_crowd():
+def test_closing_the_client_ends_the_wait_of_all_duplicates():
     async def scenario(hf):
         async with hf.other().lock("k"):
             closing = hf.other()
-            tasks = await crowd(closing)
+            tasks = await start_duplicates(closing)
             await closing.aclose()
             await hf.clock.advance(0)
             assert [type(task.exception()) for task in tasks] == [Misuse] * len(tasks)

@@ -124,7 +124,7 @@ def test_a_delayed_record_of_other_arguments_does_not_pass_for_the_result_of_thi
 
 
 @pytest.mark.parametrize(("error", "woken"), [(None, 3), (Unavailable("down"), 3), (ValueError("the work failed"), 1)])
-def test_a_record_or_an_outage_wakes_a_whole_crowd_and_failed_work_only_one_more_duplicate(stage, error, woken):
+def test_a_record_or_an_outage_wakes_all_duplicates_and_failed_work_only_one_more(stage, error, woken):
     runs = [key_run(stage) for _ in range(AT_LOCK + 3)]
     waits = [stage.start(run.waits_inside()) for run in runs]
     runs[0].__exit__(type(error), error, None)

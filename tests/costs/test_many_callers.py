@@ -34,7 +34,7 @@ async def costs(url, totals, callers, give_ups, spared=0):
     Before each grant, the oldest ``give_ups`` after the first ``spared`` are replaced.
     """
     async with aio.connect(url, patience_s=60) as client:
-        lock = client.lock(f"crowd of {callers}, {spared}", **({} if client.capabilities.ttl_s else {"ttl_s": 600}))
+        lock = client.lock(f"burst of {callers}, {spared}", **({} if client.capabilities.ttl_s else {"ttl_s": 600}))
         lease = await lock.acquire()
         waits = []
 

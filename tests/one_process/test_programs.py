@@ -23,10 +23,10 @@ HARD_MIXES = [
     "time-limit children",
     "hand-over semaphore stall",
     "generator wrapper semaphore max-hold",
-    "crowd ctrl-c time-limit handler",
-    "crowd cancel close",
+    "overload ctrl-c time-limit handler",
+    "overload cancel close",
     "batched ctrl-c time-limit handler stall close",
-    "batched crowd cancel close",
+    "batched overload cancel close",
 ]
 """Words that are dangerous together, and that few programs would have by chance."""
 

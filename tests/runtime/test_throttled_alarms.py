@@ -1,4 +1,4 @@
-"""When the waits of a crowd end, in virtual time."""
+"""When many waits end, in virtual time."""
 
 import asyncio
 
@@ -34,11 +34,11 @@ def test_a_few_waits_end_on_time_in_whatever_order_they_began():
     assert ends_of([3, 1, 2, 2]) == pytest.approx([3, 1, 2, 2], abs=0.001)
 
 
-def test_a_crowd_that_costs_nothing_ends_on_time():
+def test_many_waits_that_cost_nothing_end_on_time():
     assert max(ends_of([1] * 6000)) < 1.02
 
 
-def test_a_crowd_leaves_most_of_the_time_to_other_work():
+def test_many_waits_leave_most_of_the_time_to_other_work():
     busy_s = 500 * 0.0002
     assert max(ends_of([1] * 500, cost_s=0.0002)) - 1 == pytest.approx(4 * busy_s, rel=0.15)
 
@@ -49,7 +49,7 @@ def test_a_stream_that_needs_most_of_the_time_gets_it_before_it_is_two_seconds_l
     assert max(end - deadline for end, deadline in zip(ends, deadlines, strict=True)) < throttled_alarms.MOST_OVERDUE_S
 
 
-def test_long_rounds_of_other_work_delay_a_crowd_only_by_two_seconds():
+def test_long_rounds_of_other_work_delay_many_waits_only_by_two_seconds():
     assert max(ends_of([1] * 6000, step_s=0.02)) < 1 + throttled_alarms.MOST_OVERDUE_S + 0.1
 
 

@@ -1,6 +1,6 @@
 """The simulator finds bugs in the quorum's client and in its scripts.
 
-Races between writers of a cell are rare here. `test_quorum_cells_model` plants the bugs that need them.
+Races between writers of a cell are rare here. tests/engines/quorum/test_cells_model.py plants the bugs that need them.
 """
 
 from collections.abc import Callable

@@ -44,7 +44,7 @@ def a_waiter_takes_its_turn_for_the_lock(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(contended, "wait_in_queue", queueing.wait_in_queue)
 
 
-def a_claim_in_a_crowd_loses_its_payload(patch: pytest.MonkeyPatch) -> None:
+def a_claim_in_a_spike_loses_its_payload(patch: pytest.MonkeyPatch) -> None:
     rewrite(patch, contended, "_ask_for_spare_tokens", "*claim_state.claim", "*claim_state.claim._replace(payload=b'')")
 
 
@@ -103,7 +103,7 @@ def failed_checks(seed: int, protocol: str = "rush") -> set[str]:
         (a_caller_without_a_timeout_is_passed, "order within: overtaken"),
         (a_caller_far_from_its_deadline_is_passed, "order within: overtaken"),
         (a_waiter_takes_its_turn_for_the_lock, "admission: "),
-        (a_claim_in_a_crowd_loses_its_payload, "promises: each acquisition has its own options"),
+        (a_claim_in_a_spike_loses_its_payload, "promises: each acquisition has its own options"),
         (the_sweeper_has_an_internal_error, "run: crash"),
         (waiters_get_no_turns, "agreement: waits for a free lock"),
         (a_shared_refusal_admits, "agreement: ended lease"),

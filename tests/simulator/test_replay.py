@@ -201,5 +201,5 @@ def test_a_split_vote_does_not_shorten_the_wait_that_a_quorum_reports() -> None:
     assert run(saved_plan("claimants@quorum", 53)).violations == []
 
 
-def test_a_crowd_replays_to_the_same_trace_wherever_its_callers_lie_in_memory() -> None:
+def test_a_spike_replays_to_the_same_trace_wherever_its_callers_lie_in_memory() -> None:
     assert len({run(plan_of("rush", 9)).trace() for _ in range(5)}) == 1

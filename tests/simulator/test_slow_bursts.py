@@ -18,7 +18,7 @@ def test_a_slow_store_is_not_taken_for_an_outage(seed, constants, monkeypatch: p
     assert run(plan).violations == []
 
     monkeypatch.setattr(Continuity, "note_progress", lambda self, at: None)
-    assert "a crowd is not taken for an outage" in "".join(run(plan).violations)
+    assert "an overload is not taken for an outage" in "".join(run(plan).violations)
 
 
 def test_no_seed_draws_a_rush_on_a_slow_store() -> None:
@@ -33,4 +33,4 @@ def test_a_rush_that_a_slow_store_cannot_carry_costs_only_refusals() -> None:
     plan = saved_plan("rush@documents", 600004)
     assert slowness_of(plan).write_s
     kinds = {violation.kind for verdict in run(plan).verdicts for violation in verdict.violations}
-    assert kinds <= {"a crowd is not taken for an outage"}
+    assert kinds <= {"an overload is not taken for an outage"}

@@ -164,7 +164,7 @@ class GrowthRig:
         with self.counting(f"loop {loop}", loop):
             await self.sleep(seconds)
 
-    async def crowd(self, turnstile, weight=1, payload=""):
+    async def fill_queue(self, turnstile, weight=1, payload=""):
         """Add ``size`` claims to a queue, as of so many processes. ``{}`` in the payload is the number of each."""
         session = self.others.session
         async with self.wire:  # Redis takes waiters for dead if they do not listen

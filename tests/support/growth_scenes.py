@@ -70,7 +70,7 @@ async def other_names(rig):
 
 async def holders(rig):
     semaphore = rig.client.semaphore("pool", 2 * rig.size, ttl_s=TTL_S)
-    await rig.crowd(semaphore._spec.turnstile)
+    await rig.fill_queue(semaphore._spec.turnstile)
     for _ in ROUNDS:
         await use_lock(rig, semaphore)
     async with semaphore:
@@ -81,7 +81,7 @@ async def waiters(rig):
     locks = [rig.client.lock(f"busy {number}", ttl_s=TTL_S) for number in ROUNDS]
     for lock in locks:
         lease = await lock.acquire()
-        await rig.crowd(lock._spec.turnstile)
+        await rig.fill_queue(lock._spec.turnstile)
         if lock is locks[0]:
             await hold(rig)
         await rig.extend(lease)
@@ -98,7 +98,7 @@ async def waiters(rig):
 async def counted_calls(rig):
     limit = rig.client.rate_limit("tokens", 3 * (rig.size + 2), TTL_S)
     for _ in ROUNDS:
-        await rig.crowd(limit._rules.turnstile, weight=3)
+        await rig.fill_queue(limit._rules.turnstile, weight=3)
         assert await rig.cost(limit.remaining) == 6
         assert await rig.cost(limit.take, weight=3)
         await rig.cost(limit.wait, weight=3)
@@ -140,7 +140,7 @@ async def candidates(rig):
     for number in ROUNDS:
         election = rig.client.election(f"boss {number}", TTL_S)
         leadership = await election.campaign()
-        await rig.crowd(election._rules.turnstile)
+        await rig.fill_queue(election._rules.turnstile)
         await rig.cost(election.leader)
         await rig.cost(election.candidates)
         await rig.cost(election.history)
@@ -156,7 +156,7 @@ async def candidates(rig):
 
 async def members(rig):
     group = rig.client.group("fleet")
-    await rig.crowd(group._turnstile, weight=0, payload="host-{}")
+    await rig.fill_queue(group._turnstile, weight=0, payload="host-{}")
     for _ in ROUNDS:
         member = await rig.cost(group.join, b"own", TTL_S)
         await rig.cost(group.members)
@@ -199,7 +199,7 @@ async def partitions(rig):
 async def partition_members(rig):
     count = 128
     payload = member_info("host-{}", 1, "", 0.0, b"").dump().decode()
-    await rig.crowd(rig.others.partitions("work", count)._turnstile, weight=0, payload=payload)
+    await rig.fill_queue(rig.others.partitions("work", count)._turnstile, weight=0, payload=payload)
     await use_partitions(rig, count)
 
 
@@ -208,7 +208,7 @@ async def parties(rig):
     for number in range(rig.size):
         await latch.count_down(f"other {number}")
     barrier = rig.client.barrier("step", rig.size + 2, TTL_S)
-    await rig.crowd(barrier._rules.turnstile, weight=0, payload="{} ")
+    await rig.fill_queue(barrier._rules.turnstile, weight=0, payload="{} ")
     for number in ROUNDS:
         await rig.cost(latch.count_down, f"own {number}")
         await rig.cost(latch.remaining)

@@ -1,7 +1,7 @@
 """A model of a small quorum, which tries everything that can go wrong, in every order, within limits.
 
 The clients run the real protocol (`engines.quorum.protocol`). Each `Node` answers as the scripts do, which
-`test_quorum_nodes` verifies. At any moment, one of these events may come next: a node executes a request, and its reply
+`test_nodes.py` verifies. At any moment, one of these events may come next: a node executes a request, and its reply
 arrives or is lost; a client stops waiting; a lease expires, at its client or on a node; a holder releases the lock; a
 node restarts without its data, but never a majority at once; a client readmits such a node.
 

@@ -68,7 +68,7 @@ BUGS = {
     "a_timeout_shows_an_overload": (Overload, "note_timeout", "self.until = now + COOL_DOWN_S", "pass"),
     "the_metric_follows": (local_waiting, "_wait_inside", "local_queue.count_inside(-1)", "pass"),
     "the_turn_of_a_caller": (LocalQueue, "sweep", "self.remove(caller, now)", "pass"),
-    "one_job_of_a_crowd": (lease, "acquire", "is_job and await outwait_recovery_delay(session, claim_state)", "False"),
+    "one_job_of_a_burst": (lease, "acquire", "is_job and await outwait_recovery_delay(session, claim_state)", "False"),
     "a_wait_for_an_own_lease": (
         local_waiting,
         "_wait_inside",

@@ -38,7 +38,7 @@ def interrupt_after_admission():
 
 @contextlib.asynccontextmanager
 async def overloaded(server, client):
-    """Have another client hold the lock "x" against a crowd of callers that give up. Give that client's lease."""
+    """Have another client hold the lock "x" against many callers that give up. Give that client's lease."""
 
     async def hasty_caller(number):
         await asyncio.sleep(number / 20)
@@ -48,11 +48,11 @@ async def overloaded(server, client):
 
     async with server.connect() as other:
         lease = await other.lock("x").acquire()
-        crowd = [asyncio.create_task(hasty_caller(number)) for number in range(30)]
+        hasty_callers = [asyncio.create_task(hasty_caller(number)) for number in range(30)]
         await asyncio.sleep(1.4)
         assert client.session.local_queues["lock:x"].overload.until > client.session.runtime.now()
         yield lease
-        await asyncio.gather(*crowd)
+        await asyncio.gather(*hasty_callers)
 
 
 @pytest.mark.parametrize("options", [{}, {"sticky": True}], ids=str)
@@ -67,7 +67,7 @@ def test_an_acquire_that_is_interrupted_after_its_admission_frees_the_lock(api, 
     api.run(scenario)
 
 
-def test_an_acquire_in_a_crowd_that_is_interrupted_after_its_admission_frees_the_lock():
+def test_an_acquire_in_a_burst_that_is_interrupted_after_its_admission_frees_the_lock():
     async def scenario(server, client):
         async with overloaded(server, client) as lease:
             patient_caller = asyncio.create_task(client.lock("x").acquire())
@@ -93,7 +93,7 @@ def test_a_nested_acquire_that_is_interrupted_twice_does_not_outlast_the_outer_o
     api.run(scenario)
 
 
-def test_a_caller_in_a_crowd_waits_no_longer_than_it_has_asked_to():
+def test_a_caller_in_a_burst_waits_no_longer_than_it_has_asked_to():
     async def scenario(server, client):
         lock = client.lock("x", timeout_s=60)
         async with overloaded(server, client), asyncio.timeout(5):

@@ -177,17 +177,17 @@ async def answer() -> int:
 
 
 def test_duplicates_without_a_bound_count_also_while_they_wait_inside_the_client(run):
-    crowd = AT_LOCK + 4
+    duplicates = AT_LOCK + 4
 
     async def scenario(hf, other):
         async with other.lock("order"):
-            waiting = [asyncio.create_task(hf.once("order").call(answer)) for _ in range(crowd)]
-            await until(lambda: blocked(hf) == crowd)
+            waiting = [asyncio.create_task(hf.once("order").call(answer)) for _ in range(duplicates)]
+            await until(lambda: blocked(hf) == duplicates)
             with pytest.raises(TooManyWaiters):
-                await hf.once("order", max_waiters=crowd).call(answer)
-            waiting.append(asyncio.create_task(hf.once("order", max_waiters=crowd + 1).call(answer)))
-            await until(lambda: blocked(hf) == crowd + 1)
-        assert await asyncio.gather(*waiting) == [42] * (crowd + 1)
+                await hf.once("order", max_waiters=duplicates).call(answer)
+            waiting.append(asyncio.create_task(hf.once("order", max_waiters=duplicates + 1).call(answer)))
+            await until(lambda: blocked(hf) == duplicates + 1)
+        assert await asyncio.gather(*waiting) == [42] * (duplicates + 1)
 
     run(scenario)
 

@@ -89,7 +89,7 @@ def test_a_timeout_of_zero_outlasts_a_dead_connection_a_planned_failover_and_los
 
 @pytest.mark.parametrize("sticky", [False, True])
 @pytest.mark.parametrize("names", [1, 300])
-def test_a_crowd_of_jobs_outlasts_a_short_outage(sticky, names):
+def test_a_burst_of_jobs_outlasts_a_short_outage(sticky, names):
     async def scenario(server, client):
         errors = [Unavailable("refused") for _ in range(100_000)]
         fail_next(server, errors)
@@ -190,7 +190,7 @@ def test_one_slow_reply_does_not_lengthen_the_next_short_timeout(monkeypatch):
     slow_server.run(scenario)
 
 
-def test_an_earlier_refusal_does_not_shorten_a_crowds_wait_for_slow_replies():
+def test_an_earlier_refusal_does_not_shorten_the_wait_of_many_callers_for_slow_replies():
     async def serve_from_afar(timeout_s):
         await asyncio.sleep(min(timeout_s, 0.3))
         if timeout_s < 0.3:

@@ -167,7 +167,7 @@ def test_an_engine_that_is_slow_or_stands_still_for_a_while_costs_no_more_leases
     assert kept(6000, rate=300, stalls=never) > 3500, "of 4,440 that it could renew"
 
 
-def test_a_loop_whose_iterations_a_crowd_makes_long_costs_no_lease(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_loop_whose_iterations_many_callers_make_long_costs_no_lease(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(queue, "AT_ONCE", 25)
     monkeypatch.setattr(queue, "UNANSWERED", 100)
     assert kept(700, rate=10_000, stalls=(99.0, 99.0), turn_s=0.7) == 700

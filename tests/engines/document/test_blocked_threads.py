@@ -27,7 +27,7 @@ def test_the_wait_for_a_thread_counts_only_in_an_outage(is_down: bool, monkeypat
         if is_down:
             raise Unavailable("no answer")
 
-    async def crowd() -> set[str]:
+    async def many_callers() -> set[str]:
         engine = engine_for(MemoryStore())
         link = engine.async_link()
         calls = asyncio.gather(*(link.call(engine.ping(), 0.02) for _ in range(3 * AT_ONCE)), return_exceptions=True)
@@ -38,7 +38,7 @@ def test_the_wait_for_a_thread_counts_only_in_an_outage(is_down: bool, monkeypat
         return outcomes
 
     monkeypatch.setattr(DocumentLink, "call", call)
-    assert asyncio.run(crowd()) == {"no answer" if is_down else "None"}
+    assert asyncio.run(many_callers()) == {"no answer" if is_down else "None"}
     assert len(sent) <= AT_ONCE if is_down else sent == [0.02] * 3 * AT_ONCE
 
 

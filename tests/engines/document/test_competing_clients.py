@@ -211,7 +211,7 @@ def test_waiters_get_a_rate_limits_permit_soon_after_its_period(calls: int, size
     assert 1.0 <= min(periods) <= max(periods) < 1.07
 
 
-def test_a_crowd_at_a_rate_limit_polls_less_often_than_a_single_waiter() -> None:
+def test_many_waiters_at_a_rate_limit_poll_less_often_than_a_single_waiter() -> None:
     callers = Callers(2, 1)
     callers.run(40, most_s=2 * Callers.PERIOD_S)
     assert callers.counts["read"] / 40 / 2 < 30  # a single waiter polls 30 times in a period
@@ -226,14 +226,14 @@ def test_a_client_that_keeps_losing_gets_into_a_queue_that_others_write_all_the_
 
 
 @pytest.mark.parametrize("seed", [1, 2, 3])
-def test_the_retries_of_a_crowd_do_not_keep_a_busy_store_from_serving_it(seed: int) -> None:
-    crowd = Competitors(0.02, seed)
-    crowd.run(40, most_s=60.0)
-    assert +crowd.counts == {"served": 40}
+def test_the_retries_of_many_clients_do_not_keep_a_busy_store_from_serving_them(seed: int) -> None:
+    competitors = Competitors(0.02, seed)
+    competitors.run(40, most_s=60.0)
+    assert +competitors.counts == {"served": 40}
 
 
 @pytest.mark.parametrize("seed", [1, 2, 3])
-def test_a_client_that_has_lost_in_a_crowd_is_not_overtaken_for_long_by_those_that_won(seed: int) -> None:
+def test_a_client_that_has_lost_under_contention_is_not_overtaken_for_long_by_those_that_won(seed: int) -> None:
     size = 32
     returners = Returners(seed)
     returners.run(size, most_s=2.0)

@@ -57,7 +57,7 @@ def test_a_release_that_may_be_overwritten_is_unknown_and_not_a_lost_lease(monke
     one.enter("a")
     read, written = store.read, []
 
-    def crowd(key: str, timeout_s: float) -> Any:
+    def read_under_contention(key: str, timeout_s: float) -> Any:
         """Many others write between the lost reply and the next look."""
         if not written and store.orders["write"] == []:
             written.append(key)
@@ -66,7 +66,7 @@ def test_a_release_that_may_be_overwritten_is_unknown_and_not_a_lost_lease(monke
         return read(key, timeout_s)
 
     store.orders["write"] = ["resend"]
-    monkeypatch.setattr(store, "read", crowd)
+    monkeypatch.setattr(store, "read", read_under_contention)
     with pytest.raises(OutcomeUnknown):
         one.leave("a")
 
@@ -94,7 +94,7 @@ def test_a_put_that_later_writes_hide_is_unknown_and_a_paused_holders_is_refused
         version = machine.call(machine.engine.open("c", fence)).version
         return machine.engine.put("c", fence, version, f"op {fence.token}", b"v", [])
 
-    def crowd(key: str, timeout_s: float) -> Any:
+    def read_under_contention(key: str, timeout_s: float) -> Any:
         monkeypatch.setattr(store, "read", read)
         for _ in range(2 * RECENT):
             opened_by(other)
@@ -102,12 +102,12 @@ def test_a_put_that_later_writes_hide_is_unknown_and_a_paused_holders_is_refused
 
     put = opened_by(one)
     store.orders["write"] = ["resend"]
-    monkeypatch.setattr(store, "read", crowd)
+    monkeypatch.setattr(store, "read", read_under_contention)
     with pytest.raises(OutcomeUnknown):
         one.call(put)
     put = opened_by(one)
     one.now += 20
-    crowd("holdfast", 1.0)
+    read_under_contention("holdfast", 1.0)
     assert not one.call(put).accepted
 
 

@@ -1,4 +1,4 @@
-"""The document engine on stores that are slow, crowded or throttled, and with cells larger than a document."""
+"""The document engine on stores that are slow, contended or throttled, and with cells larger than a document."""
 
 import json
 import random

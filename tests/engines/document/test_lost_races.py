@@ -114,7 +114,7 @@ def test_a_wait_for_a_taken_lock_outlasts_the_patience(
     enter = DocumentEngine.enter
     enters = 0
 
-    def end_the_crowd_at_the_second_enter(*arguments: Any) -> Any:
+    def end_the_contention_at_the_second_enter(*arguments: Any) -> Any:
         nonlocal enters
         enters += 1
         if enters == 2:
@@ -125,7 +125,7 @@ def test_a_wait_for_a_taken_lock_outlasts_the_patience(
         eventually(lambda: len(observer.lock("x").waiters()) == 1)
         held.release()
 
-    monkeypatch.setattr(DocumentEngine, "enter", end_the_crowd_at_the_second_enter)
+    monkeypatch.setattr(DocumentEngine, "enter", end_the_contention_at_the_second_enter)
     with holdfast.connect(store) as observer, ThreadPoolExecutor(1) as pool, store.contended():
         releasing = pool.submit(release_for_the_waiter)
         lease = hf.lock("x").acquire()

@@ -1,4 +1,4 @@
-"""A backend's answers keep a crowd waiting, but not if its writes fail."""
+"""A backend's answers keep many callers waiting, but not if its writes fail."""
 
 import asyncio
 from typing import Any
@@ -24,7 +24,7 @@ def test_a_link_reports_the_answers_of_its_backend() -> None:
     assert store.continuity.progress_at > -NEVER_S
 
 
-def test_a_crowd_gives_up_on_a_backend_that_answers_only_reads() -> None:
+def test_many_callers_give_up_on_a_backend_that_answers_only_reads() -> None:
     async def rush() -> list[Any]:
         async with holdfast.aio.connect(ReadOnlyQueues(), patience_s=0.2) as client, asyncio.timeout(60):
             return await asyncio.gather(*(client.lock("x").acquire() for _ in range(20)), return_exceptions=True)

@@ -61,7 +61,7 @@ def test_a_round_of_renewals_goes_through_all_claims_once_at_most(etcd_url: str)
 def test_a_round_of_renewals_takes_one_round_trip_although_it_extends_the_lease(
     etcd_url: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Beside a crowd, each round trip can take seconds."""
+    """Beside many other callers, each round trip can take seconds."""
     keeper = Keeper(etcd_url)
     (lease,) = keeper.link.state.leases.values()
     lease.end = old_end = lease.end - 30.0

@@ -71,7 +71,7 @@ def url(request: pytest.FixtureRequest, postgres_url: str, role: object) -> Any:
     return fresh
 
 
-def crowd(url: str, threads: int = 6, turns: int = 15) -> tuple[int, list[int]]:
+def contend(url: str, threads: int = 6, turns: int = 15) -> tuple[int, list[int]]:
     """How many were inside at most, and the tokens in the order of entering."""
     inside = most = 0
     tokens: list[int] = []
@@ -82,7 +82,7 @@ def crowd(url: str, threads: int = 6, turns: int = 15) -> tuple[int, list[int]]:
         try:
             client = holdfast.connect(url)
             for _ in range(turns):
-                with client.lock("crowd") as lease:
+                with client.lock("contended") as lease:
                     inside += 1
                     most = max(most, inside)
                     tokens.append(lease.token)
@@ -105,7 +105,7 @@ def test_one_holder_at_a_time_whatever_isolation_the_role_defaults_to(
     level: str, role: Callable[[str], None], url: Callable[[], str]
 ) -> None:
     role(f"default_transaction_isolation = '{level}'")
-    most, tokens = crowd(url())
+    most, tokens = contend(url())
     assert most == 1
     assert tokens == sorted(set(tokens))
     assert len(tokens) == 6 * 15

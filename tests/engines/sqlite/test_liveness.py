@@ -125,7 +125,7 @@ def test_a_waiter_is_told_within_a_blink_that_the_holder_died(path: Path, engine
     link.close()
 
 
-def crowd(engine: SqliteEngine, link: SqliteLink, turnstile: Turnstile, count: int) -> None:
+def enter_many(engine: SqliteEngine, link: SqliteLink, turnstile: Turnstile, count: int) -> None:
     """Add claims of no process, which only their leases end."""
     for number in range(count):
         link.call(engine.enter(turnstile, Claim(f"c{number}", 1, 600.0), False), 30.0)
@@ -133,7 +133,7 @@ def crowd(engine: SqliteEngine, link: SqliteLink, turnstile: Turnstile, count: i
 
 def test_a_dead_holder_behind_many_live_ones_is_not_waited_for(path: Path, engine: SqliteEngine) -> None:
     link, many = engine.blocking_link(), Turnstile("semaphore", "x", CHECKED_AHEAD + 2)
-    crowd(engine, link, many, CHECKED_AHEAD + 1)
+    enter_many(engine, link, many, CHECKED_AHEAD + 1)
     with dying_client(engine) as other:
         other.call(engine.enter(many, Claim("dead", 1, 600.0, other.inbox), False), 30.0)
     assert link.call(engine.enter(many, Claim("mine", 1, 600.0, link.inbox), True), 30.0).state is State.ADMITTED
@@ -144,7 +144,7 @@ def test_a_waiter_notices_the_death_of_a_process_that_attached_the_lease(path: P
     link = engine.blocking_link()
     heard: queue.SimpleQueue[Signal] = queue.SimpleQueue()
     link.listen(heard.put, lambda: None)
-    crowd(engine, link, LOCK, 1)
+    enter_many(engine, link, LOCK, 1)
     link.call(engine.enter(LOCK, Claim("mine", 1, 600.0, link.inbox), False), 30.0)
     with dying_client(engine) as other:
         (renewal,) = engine.renew([(LOCK, Claim("c0", 1, 600.0, other.inbox))])

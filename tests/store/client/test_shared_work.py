@@ -1,4 +1,4 @@
-"""Work that the callers of a store share does not die with one of them, and a crowd does not spoil it."""
+"""Work that the callers of a store share does not die with one of them, and many callers do not spoil it."""
 
 import asyncio
 import contextlib

@@ -118,8 +118,8 @@ def test_queues_markers_and_walks_follow_the_clock_as_in_python() -> None:
     model = StoreNode(MemoryKeyValues(lambda: node.now_ms), lambda: node.now_ms, node.run_id)
     model.do(JOIN)
     for client in range(requests.MOST_TURNS + 2):
-        crowding = requests.TakeTurn(KEY, client + 10, 4, 2)
-        assert node.do(crowding) == model.do(crowding)
+        competing = requests.TakeTurn(KEY, client + 10, 4, 2)
+        assert node.do(competing) == model.do(competing)
     for step in range(200):
         node.now_ms += pick((0, 1, 2))
         node.run_id = model.run_id = f"run{step // 10}"

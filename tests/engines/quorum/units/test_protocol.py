@@ -135,7 +135,7 @@ def test_a_renewal_restores_only_a_token_that_a_node_still_has(
         assert arguments(client.sent[-1])[-2:] == [b"7", b"%d" % is_strict]
 
 
-@pytest.mark.parametrize("end", ["released", "withdrawn", "gone", "detached", "crowded out"])
+@pytest.mark.parametrize("end", ["released", "withdrawn", "gone", "detached", "displaced"])
 def test_a_claim_that_has_ended_is_not_restored(end: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(engine, "MOST_TOKENS", 2)
     client = Client()
@@ -147,7 +147,7 @@ def test_a_claim_that_has_ended_is_not_restored(end: str, monkeypatch: pytest.Mo
         client.renew("renew -,0,0 -,0,0 .")
     elif end == "detached":
         client.renew("renew H,7,0 H,7,0 .", inbox="")
-    elif end == "crowded out":
+    elif end == "displaced":
         client.enter(GRANT, "new")
     else:
         client.call(client.engine.leave(LOCK, "a", False), "leave 1 1 .")
