@@ -5,10 +5,14 @@ import signal
 import threading
 from contextlib import closing
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
+from holdfast._transport.redis.protocol import pack
+from holdfast.engines import engine_for
 from holdfast.engines.redis.engine import RedisEngine
+from holdfast.lab.servers import eventually
 from holdfast.model import Turnstile
 from tests.support.redis_live import LiveRedis
 
@@ -62,3 +66,15 @@ def test_a_lost_subscription_is_replaced_after_all_tasks_were_cancelled(server: 
         assert connection.closed
 
     asyncio.run(main())
+
+
+def test_a_new_connection_through_sentinel_ends_the_pause_of_the_subscriber(sentinel_url: str) -> None:
+    link: Any = engine_for(sentinel_url).blocking_link()
+    resynced = threading.Event()
+    with closing(link):
+        link.listen(lambda one: None, resynced.set)
+        link._channels.interrupted = pause = Mock(return_value=3600.0)
+        link._subscriber.reconnect()
+        eventually(lambda: pause.called)
+        link.exchange([pack("PING")], 20.0)
+        assert resynced.wait(20.0)

@@ -1,11 +1,15 @@
-"""Closing the subscribers to several servers ends all their threads, whoever starts them meanwhile."""
+"""Subscribers end when they are closed, whoever starts them meanwhile, and pause while their server is down."""
 
+import asyncio
 from typing import Any
 from unittest import mock
 
 import pytest
 
 from holdfast._transport.redis.nodes import subscribers as module
+from holdfast._transport.redis.nodes.async_subscribers import AsyncSubscriber
+from holdfast.errors import Unavailable
+from tests.support.slow_server import VirtualLoop
 
 
 def test_a_start_after_the_close_opens_no_connection(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -32,3 +36,23 @@ def test_two_starts_at_once_start_one_subscriber_and_the_close_stops_it(monkeypa
     subscribers.start()
     subscribers.close()
     assert [(one.start.call_count, one.stop.call_count) for one in made] == [(0, 0), (1, 1)]
+
+
+def test_ending_a_pause_causes_one_attempt_at_once_and_no_more() -> None:
+    attempts_at: list[float] = []
+
+    async def refuse(timeout_s: float) -> Any:
+        attempts_at.append(asyncio.get_running_loop().time())
+        raise Unavailable("connection refused")
+
+    async def main() -> None:
+        subscriber = AsyncSubscriber(mock.Mock(interrupted=mock.Mock(return_value=2.0)), "a", refuse)
+        subscriber.start()
+        await asyncio.sleep(2.5)
+        subscriber.end_pause()
+        subscriber.end_pause()
+        await asyncio.sleep(3.0)
+        await subscriber.close()
+
+    asyncio.run(main(), loop_factory=VirtualLoop)
+    assert attempts_at == pytest.approx([0.0, 2.0, 2.5, 4.5], abs=0.01)

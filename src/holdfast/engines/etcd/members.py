@@ -49,8 +49,8 @@ class MemberConnection(Protocol):
 class ClusterMembers:
     """The members of an etcd cluster, in the order of the URL. The methods take a member's index.
 
-    All requests go to the member ``current`` until it fails; then ``on_switch`` is called. ``login`` is the
-    authentication token from the last login.
+    All requests go to the member ``current`` until it fails; then ``on_switch`` is called. ``on_connect`` is called
+    when a member has answered on a new connection. ``login`` is the authentication token from the last login.
     """
 
     def __init__(self, target: EtcdTarget, continuity: Continuity | None = None) -> None:
@@ -65,6 +65,7 @@ class ClusterMembers:
         self.is_authentication_off = False  # whether etcd said so at the last login
         self.stalled_at = math.inf  # when the first request since the last success timed out
         self.on_switch: Callable[[], None] = lambda: None
+        self.on_connect: Callable[[], None] = lambda: None
         self._turn = 0  # how often the client has gone on to the next member
         self._supported: set[int] = set()  # the members whose version is known to be new enough
 
@@ -119,6 +120,7 @@ class ClusterMembers:
                     "addresses of the URL are not known to: list the members of one cluster only"
                 )
             connection.cluster = id
+            self.on_connect()
         yield from self.check_access(connection.member)
 
     def check_access(self, member: int) -> Handshake:

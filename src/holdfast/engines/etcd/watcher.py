@@ -51,6 +51,7 @@ class ClaimWatcher:
         self._checks = ClaimChecks(state, calls, loop, self._on_result)
         state.stop_watching = lambda own: self._on_loop(self._end_watches, own) if own.watches else None
         state.deliver = deliver
+        calls.members.on_connect = lambda: self._on_loop(self._watches.end_pause)
 
     def _on_loop(self, step: Callable[..., None], *args: Any) -> None:
         """Call a function on the event loop, from any thread."""

@@ -6,6 +6,7 @@ is told to read the keys again.
 """
 
 import asyncio
+import contextlib
 import itertools
 from collections.abc import Callable
 from dataclasses import dataclass, field
@@ -113,6 +114,7 @@ class KeyWatches:
         self._call: Http2Call | None = None
         self._refusal = ""  # why etcd refused a watch, which mostly is an expired login
         self._task: asyncio.Task[None] | None = None
+        self._pause_ended = asyncio.Event()
         self._is_closed = False
 
     def add(self, keys: KeyRange, revision: int, callback: WatchCallback, *, deletes_only: bool = False) -> KeyWatch:
@@ -143,6 +145,16 @@ class KeyWatches:
         if self._connection is not None and self._connection.member != self._calls.members.current:
             self._connection.close()
 
+    def end_pause(self) -> None:
+        """Reconnect now if the watches are between two attempts, since a request has reached etcd."""
+        self._pause_ended.set()
+
+    async def _pause_until_reached(self, pause_s: float) -> None:
+        self._pause_ended.clear()  # the failed attempt may have reached etcd itself
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(pause_s):
+                await self._pause_ended.wait()
+
     async def _run(self) -> None:
         """Keep all watches on etcd keys running, and reconnect after each failure."""
         members = self._calls.members
@@ -156,12 +168,15 @@ class KeyWatches:
             except HoldfastError as error:
                 log.info("the connection for watches on etcd was lost; reconnecting: %s", error)
             finally:
+                was_down = self._connection is None
                 self._connection = self._call = None
             if not self._refusal:
                 members.failed(member, "the connection of the watches broke")
             if monotonic() - began > CONNECT_S:
                 failures = 0
-            await asyncio.sleep(RECONNECT_PAUSE.jittered_s(failures, chance.random()))
+            pause_s = RECONNECT_PAUSE.jittered_s(failures, chance.random())
+            # If only the watches fail, each attempt makes the requests connect anew, which must not end the pause.
+            await (self._pause_until_reached(pause_s) if was_down else asyncio.sleep(pause_s))
             failures += 1
 
     async def _watch(self) -> None:

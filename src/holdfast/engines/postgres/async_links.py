@@ -37,12 +37,16 @@ class AsyncPostgresLink(PostgresLinkBase):
         super()._start()
         self._loop: asyncio.AbstractEventLoop | None = None
         self._signals = SignalSource(self._target, self._system, self.inbox, self._probe, None)
-        self._pool = AsyncPostgresPool(self._target, self._system, self._signals.follow_calls)
+        self._pool = AsyncPostgresPool(self._target, self._system, self._follow_calls)
         self._listener = LoopListener(self._pool.first, self._system, self.inbox)
         self._cleaning: asyncio.Task[None] | None = None
         # Only one task at a time opens the connection for signals, because each attempt occupies a thread.
         self._connecting_signals = asyncio.Lock()
         self._closed = False
+
+    def _follow_calls(self) -> None:
+        self._signals.follow_calls()
+        self._listener.follow_calls()
 
     async def call[T](self, request: Request[T], timeout_s: float) -> T:
         loop = asyncio.get_running_loop()

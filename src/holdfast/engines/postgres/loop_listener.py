@@ -64,6 +64,11 @@ class LoopListener:
         if self._channels.pop(channel, None) is not None and self.shared is not None:
             self.shared.send_unawaited(command(f'UNLISTEN "{channel}"'))
 
+    def follow_calls(self) -> None:
+        """Renew a lost subscription without a further pause, since a call has just connected."""
+        if self._resubscriptions:
+            self._plan(skips_pause=True)
+
     def close(self) -> None:
         self._closed = True
         if self._timer is not None:
@@ -79,7 +84,7 @@ class LoopListener:
         for signal in signals_of(notification.extra.decode(errors="replace"), address):
             self.deliver(signal)
 
-    def _plan(self) -> None:
+    def _plan(self, *, skips_pause: bool = False) -> None:
         """Set the timer for the next ping or attempt to subscribe. A running task does that at its end."""
         shared = self.shared
         if self._closed or self._task is not None or shared is None:
@@ -88,9 +93,8 @@ class LoopListener:
             self._timer.cancel()
         random = self._system.random()
         # The first attempt to subscribe again comes at once.
-        pause_s = (
-            listener.RECONNECT_PAUSE.jittered_s(self._resubscriptions - 1, random) if self._resubscriptions else 0.0
-        )
+        must_pause = self._resubscriptions > 0 and not skips_pause
+        pause_s = listener.RECONNECT_PAUSE.jittered_s(self._resubscriptions - 1, random) if must_pause else 0.0
         delay_s = pause_s if shared.closed else listener.PING_S - shared.quiet_s
         self._timer = in_empty_context(shared.loop.call_later, max(0.0, delay_s), self._tend, shared)
 

@@ -126,7 +126,7 @@ class SignalSource:
     def follow_calls(self) -> None:
         """Have the listener check that it is on the server that the calls have just connected to."""
         if self._listener is not None:
-            self._listener.wake()
+            self._listener.follow_calls()
 
     def must_tie(self, request: Request[Any]) -> bool:
         """Return whether `tie` must be called before ``request`` is sent."""

@@ -13,7 +13,7 @@ from ...._util.contexts import BackgroundThread
 from ...._util.messages import get_logger
 from ...._util.pauses import GrowingPause
 from ...._util.shortages import NoThread
-from ...._util.thread_queue import new_event
+from ...._util.thread_queue import ThreadQueue
 from ....errors import Unavailable
 from ...green_sockets import shut_down
 from ...operations import run
@@ -101,7 +101,8 @@ class Subscriber[K: int | str]:
         self._node = node
         self._open_connection = open_connection
         self._noticed = threading.Condition()
-        self._stopping = new_event()
+        self._is_stopped = False
+        self._pause_ends = ThreadQueue[None]()
         self._allowed_silence_s = subscription.ping_s  # `check` shortens this, until data comes
 
     def connect(self, timeout_s: float) -> RedisConnection:
@@ -133,18 +134,18 @@ class Subscriber[K: int | str]:
     def _run(self) -> None:
         attempts = 0
         connection = self.connection
-        while not self._stopping.is_set():
+        while not self._is_stopped:
             try:
                 if connection is None or connection.closed:
                     connection = self.connect(CONNECT_S)
                     attempts = 0
-                    if not self._stopping.is_set():
+                    if not self._is_stopped:
                         self._subscription.started(self._node)
                 self._receive_all(connection)
             except Exception as error:
                 self.abandon()
-                if not self._stopping.is_set():
-                    self._stopping.wait(self._subscription.interrupted(self._node, error, attempts))
+                if not self._is_stopped:
+                    self._pause_ends.wait(self._subscription.interrupted(self._node, error, attempts))
                     attempts += 1
         self.abandon()
 
@@ -154,7 +155,7 @@ class Subscriber[K: int | str]:
         # Nothing wakes this thread for `check`, so it reads for only a short time at once.
         read_s = min(self._subscription.check_s, self._subscription.ping_s)
         quiet_s = 0.0
-        while not self._stopping.is_set():
+        while not self._is_stopped:
             # This comes first, since the message that was to wake this thread may have come during `connect`.
             self._send_changes(connection)
             try:
@@ -199,9 +200,15 @@ class Subscriber[K: int | str]:
             with contextlib.suppress(OSError):
                 shut_down(self.connection.sock)
 
+    def end_pause(self) -> None:
+        """Have the thread skip its current or next pause between two attempts to connect."""
+        if self._pause_ends.is_empty():
+            self._pause_ends.put(None)
+
     def stop(self) -> None:
         """Tell the thread to close its connection and end, without waiting until it has."""
-        self._stopping.set()
+        self._is_stopped = True
+        self.end_pause()
         self.reconnect()
 
     def abandon(self) -> None:
