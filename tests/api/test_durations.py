@@ -27,8 +27,8 @@ CALLED_BY_HOLDFAST = re.compile(
 """The interfaces of engines and runtimes, and results. They get their numbers from holdfast."""
 
 PASSES_IT_ON = re.compile(
-    r".*\.(ShardedCache\..*|AsyncMethods\..*|(decr|get_or_fill|LeaderOnly\.__init__):ttl_s)|.*:period_s"
-    r"|.*\.Router\.call(_many)?:timeout_s"
+    r".*\.((ShardedCache|AsyncMethods|DjangoRedisMethods)\..*|(decr|get_or_fill|LeaderOnly\.__init__):ttl_s)"
+    r"|.*:period_s|.*\.Router\.call(_many)?:timeout_s"
 )
 """These leave the conversion to another function."""
 
