@@ -2,6 +2,7 @@
 
 import inspect
 import re
+from annotationlib import Format, get_annotations
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import replace
 from types import ModuleType
@@ -444,12 +445,17 @@ def test_the_page_names_no_check_that_there_is_not() -> None:
     assert named <= known | {"nodes", "status", "restart", "failover", "sync_delay"}, named - known
 
 
+def returned(function: Any) -> str:
+    """Return the annotation of a function's result, as it is written."""
+    return get_annotations(function, format=Format.STRING).get("return", "")
+
+
 def checks_of(module: ModuleType) -> Iterator[tuple[str, str]]:
     """The name of each check that a module defines: in the source, and in its findings."""
     functions: dict[str, Any] = vars(module)
     for name, function in functions.items():
         is_own = inspect.isfunction(function) and function.__module__ == module.__name__
-        if is_own and re.fullmatch(r"Findings?( \| None)?", function.__annotations__.get("return", "")):
+        if is_own and re.fullmatch(r"Findings?( \| None)?", returned(function)):
             yield name, function.__name__
 
 
