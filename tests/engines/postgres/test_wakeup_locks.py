@@ -108,8 +108,10 @@ def test_another_thread_gets_the_connection_from_a_waiter_which_keeps_its_place(
     eventually(lambda: queue.server.sql(blocked), PATIENCE_S)
     ((pid,),) = queue.server.sql(blocked)
     queue.clients[-1].client.ping()
+    # The ping has ended the wait, and has kept the connection. Its last query may be the waiter's next one already.
+    assert not queue.server.sql(blocked)
+    assert queue.server.sql("SELECT 1 FROM pg_stat_activity WHERE pid = %s", pid)
     eventually(lambda: queue.wakeup_locks() == [False, False, True, False], PATIENCE_S)
-    assert queue.server.sql("SELECT 1 FROM pg_stat_activity WHERE pid = %s AND query ~ 'now_us|renew'", pid)
     pass_through(leases)
 
 
