@@ -2,13 +2,13 @@
 
 import secrets
 import threading
-import time
 from collections import deque
 from collections.abc import Callable
 from dataclasses import asdict, dataclass
 from functools import partial
 from typing import Any, Literal, NamedTuple
 
+from ..._util.clock import monotonic, wall
 from ..._util.messages import get_logger
 from ...errors import HoldfastError, Misuse, OutcomeUnknown, Unavailable
 
@@ -73,7 +73,7 @@ class ActionRunner:
             with self._lock:
                 self._busy_keys.remove(key)
             raise
-        status = _ActionStatus(id=secrets.token_hex(8), key=key, text=action.doing, began_at=time.time())
+        status = _ActionStatus(id=secrets.token_hex(8), key=key, text=action.doing, began_at=wall())
         with self._lock:
             self._running[key] = status
             self._publish_all()
@@ -99,15 +99,15 @@ class ActionRunner:
     def _report(self, action: Action, status: _ActionStatus, progress: str) -> None:
         with self._lock:
             status.text = f"{action.doing}: {progress}"
-            if time.monotonic() >= self._next_progress_at:
-                self._next_progress_at = time.monotonic() + PROGRESS_S
+            if monotonic() >= self._next_progress_at:
+                self._next_progress_at = monotonic() + PROGRESS_S
                 self._publish_all()
 
     def _end(self, status: _ActionStatus, outcome: ActionOutcome) -> None:
         with self._lock:
             status.text = outcome.text
             status.state = "warning" if outcome.is_warning else "done"
-            status.ended_at = time.time()
+            status.ended_at = wall()
             self._ended.append(self._running.pop(status.key))
             self._busy_keys.remove(status.key)
             self._publish_all()
