@@ -9,7 +9,7 @@ from holdfast import Unavailable
 from holdfast._commands.console.collector import StatusCollector
 from holdfast._commands.status.pages import MOST_MARKS
 from holdfast._runtime.threads import drive
-from holdfast.model import Page
+from holdfast.model import CellNames, Page
 from holdfast.testing.threads import FakeClient
 
 STEPS = 200
@@ -21,6 +21,7 @@ class SharedRedis:
 
     def __init__(self, hf: FakeClient, monkeypatch: pytest.MonkeyPatch, round_trip_s: float = 0.0) -> None:
         self.steps = 0
+        self.cell_steps = 0
         self.locks: set[str] = set()
         self.last: dict[str, Any] = {}
         self._runtime = hf.session.runtime
@@ -37,8 +38,12 @@ class SharedRedis:
             await self._runtime.sleep(self._round_trip_s)
         if request.op != "list":
             return await self._call(request, timeout_s)
-        found = () if self.steps % STEPS else (await self._call(request, timeout_s)).found
+        reply = await self._call(request, timeout_s)
         await self._runtime.sleep(STEP_S)
+        if isinstance(reply, CellNames):  # the search for deserted elections is a scan with a cursor of its own
+            self.cell_steps += 1
+            return CellNames(reply.found, "more" if self.cell_steps % STEPS else "")
+        found = () if self.steps % STEPS else reply.found
         self.steps += 1
         return Page(found, "more" if self.steps % STEPS else "")
 
@@ -70,7 +75,8 @@ def test_new_names_show_in_half_a_minute_for_a_twentieth_of_the_time(
         hf.once(f"order:{number}", keep_s=10_000).call(int)
     redis = SharedRedis(hf, monkeypatch, round_trip_s)
     redis.run(200)
-    assert redis.steps * STEP_S <= 200 / 20
+    assert redis.cell_steps == STEPS
+    assert (redis.steps + redis.cell_steps) * STEP_S <= 200 / 20
     longest_s = 30 + STEPS * round_trip_s  # the network lengthens a listing, but not the rest after it
     with hf.lock("new"), hf.election("elected").campaign():
         redis.run(longest_s)
