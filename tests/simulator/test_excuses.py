@@ -95,7 +95,7 @@ def test_a_run_reports_the_assumption_behind_each_excuse() -> None:
 
 
 def test_a_waiter_whose_short_lease_expires_amid_lost_races_is_served_later() -> None:
-    outcome = run(saved_plan("rush@documents", 600067))
+    outcome = run(saved_plan("rush@documents", 600091))
     assert outcome.violations == []
     assert ("order within: expired", Assumption.ROOM) in [(one.check, one.assumption) for one in outcome.excused]
 
