@@ -119,7 +119,8 @@ def test_the_table_of_new_names_has_the_hook_and_kazoo() -> None:
 
 def test_the_page_has_a_place_for_each_engine_and_shows_no_aims(measured: Path) -> None:
     blocks = lock_page.blocks([made_up(name) for name in ENGINES], Origin("make it", "this machine"))
-    pages.write("locks", {**blocks, "distant": "", "elections": "", "leases": "", "rate-limit": "", "slow-commits": ""})
+    others = dict.fromkeys(["choose", "distant", "elections", "leases", "rate-limit", "slow-commits"], "")
+    pages.write("locks", blocks | others)
     page = (measured / "locks.md").read_text()
     assert "| GET_LOCK | 0.33 | 900 | 900 | – | 7.00 |" in page
     assert "| MySQL | by hand | 0.50 | – |" in page

@@ -25,6 +25,7 @@ from holdfast.integrations import django as ours
 from holdfast.integrations.django import checks
 from holdfast.integrations.django.async_cache import AsyncMethods
 from holdfast.integrations.django.cache import ShardedCache
+from holdfast.integrations.django.redis_methods import DjangoRedisMethods
 from holdfast.lab.servers import eventually
 from holdfast.lab.servers.redis import RedisServer
 from holdfast.store.protocol.register import RegisterProtocol
@@ -173,7 +174,8 @@ def test_async_methods_promise_what_the_blocking_ones_do(cache: Any) -> None:
 
 
 def test_each_blocking_method_has_its_async_form() -> None:
-    mine = {name for name in vars(ShardedCache) if not name.startswith("_")} - {"lock", "iter_keys", "store"}
+    names = {*vars(ShardedCache), *vars(DjangoRedisMethods)}
+    mine = {name for name in names if not name.startswith("_")} - {"lock", "iter_keys", "store"}
     methods = {name for name in mine if callable(getattr(ShardedCache, name))} - {"get_backend_timeout"}
     theirs = {name for name in vars(BaseCache) if inspect.iscoroutinefunction(getattr(BaseCache, name))} - {"aclose"}
     assert {f"a{name}" for name in methods} | theirs == {

@@ -94,7 +94,8 @@ class Commands:
 
     def holding(self, name: str, *options: str, script: str = ":", **started: Any) -> subprocess.Popen[bytes]:
         """A ``run`` whose CMD is there: it first does ``script`` (a trap, say), then loops at the gate."""
-        loop = f"{script}; echo $$ > ready.{name}; while [ -e gate ]; do sleep 0.02; done"
+        # A Ctrl-C also ends `sleep`. If the gate opened just then, CMD would exit with that status.
+        loop = f"{script}; echo $$ > ready.{name}; while [ -e gate ]; do sleep 0.02 || true; done"
         process = self.start("run", name, *options, "--", "sh", "-c", loop, **started)
         ready = self.folder / f"ready.{name}"
         eventually(lambda: ready.exists() and ready.read_text().endswith("\n"), what=f"CMD of {name} did not start")
