@@ -195,8 +195,8 @@ def _beside_peers(language: Language) -> str:
     rows = [row for rows_in in groups for row in rows_in(language)]
     pythons = sorted({machine.minor_version for source in SOURCES.values() for machine in measured.machines(*source)})
     caption = {
-        "en": f"Measured with Python {' and '.join(pythons)}. Busy locks: 2 × 4 threads, 0.5 ms of network delay.",
-        "zh": f"测量使用 Python {' 和 '.join(pythons)}。争用激烈的锁有 2 × 4 个线程，网络延迟为 0.5 ms。",
+        "en": f"Measured with Python {', '.join(pythons)}. Busy locks: 2 × 4 threads, 0.5 ms of network delay.",
+        "zh": f"测量使用 Python {'、'.join(pythons)}。争用激烈的锁有 2 × 4 个线程，网络延迟为 0.5 ms。",
     }
     return f"{table(HEADINGS[language], rows, words=2)}\n{caption[language]}\n"
 
