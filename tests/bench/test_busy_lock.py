@@ -92,7 +92,7 @@ def test_the_readme_quotes_the_summary_with_a_delay_and_names_its_python(measure
     readme = summary_tables.page("README.md")
     assert "(longest wait) | redis-py | 150/s (500 ms) | 100/s (500 ms) |" in readme
     assert "`sticky=True` | redis-py | 300/s (500 ms) | 100/s (500 ms) |" in readme
-    assert " and 3.99." in readme
+    assert ", 3.99." in readme
     performance = summary_tables.page("docs/performance.md")
     assert "| Redis, loopback | 400/s (500 ms) | 800/s (500 ms) | 100/s (500 ms) |" in performance
     assert "| busy locks | Python 3.99.1, 8 cores of Z80 |" in performance
