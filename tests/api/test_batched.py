@@ -327,6 +327,33 @@ def test_a_lost_lease_cancels_an_async_function():
     asyncio.run(main())
 
 
+def test_a_batch_that_is_cancelled_before_it_begins_fails_only_its_leader_and_frees_the_lock():
+    cancelled = []
+
+    def cancel_first_batch(loop, coroutine, **options):
+        task = asyncio.Task(coroutine, loop=loop, **options)
+        if coroutine.__name__ == "_run_batch" and not cancelled:
+            cancelled.append(task)
+            task.cancel()
+        return task
+
+    async def echo(lease, items):
+        return items
+
+    async def main():
+        asyncio.get_running_loop().set_task_factory(cancel_first_batch)
+        async with aio.connect("memory://") as hf, asyncio.timeout(LONG_S):
+            async with hf.lock("unbegun"):
+                leader, *others = [asyncio.create_task(hf.batched("unbegun").call(echo, item)) for item in range(3)]
+                await asyncio.sleep(0)
+            with pytest.raises(Unavailable, match="cancelled before it could begin"):
+                await leader
+            assert await asyncio.gather(*others) == [1, 2]
+            assert not await hf.lock("unbegun").holders()
+
+    asyncio.run(main())
+
+
 def test_the_thread_of_a_batch_is_reused_and_ends_with_its_client():
     with holdfast.connect("memory://") as hf:
         threads = set()

@@ -162,7 +162,7 @@ class Batched:
         return await call.submit(work, item)
 
     def _start(self, spec: LockSpec, batch: ItemBatch[Lease]) -> None:
-        start_batch(batch.session, _BatchLock(self._client, spec, batch)._run_batch)
+        start_batch(batch.session, _BatchLock(self._client, spec, batch)._run_batch, batch.note_cancelled)
 
     @override
     def __repr__(self) -> str:

@@ -9,6 +9,7 @@ from ..._util.messages import get_logger
 from ...errors import HoldfastError, LeaseLost, Misuse, Unavailable
 from ...hooks.batches import EndTrace, ItemReporter
 from ..claim_state import lost_message
+from ..contention.local_queue import NUDGE
 from ..locks.lease import LeaseBase
 from ..session import Session
 from . import leading, outcomes
@@ -24,11 +25,12 @@ class ItemBatch[L: LeaseBase]:
     to its *runner*, the thread or task that calls the function.
     """
 
-    __slots__ = ("_end_trace", "_items", "_leader", "_race", "_results", "lease", "session")
+    __slots__ = ("_end_trace", "_items", "_leader", "_race", "_results", "is_cancelled", "lease", "session")
 
     def __init__(self, session: Session, leader: Item, lease: L) -> None:
         self.session = session
         self.lease = lease
+        self.is_cancelled = False
         self._leader = leader
         self._race = FirstWins()
         self._items: list[Item] = []
@@ -38,6 +40,11 @@ class ItemBatch[L: LeaseBase]:
     def take_back(self) -> bool:
         """Return the claim to the leader, so that no runner begins. Return False if one has begun."""
         return self._race.is_won_by(None)
+
+    def note_cancelled(self) -> None:
+        """Wake the leader after the runner's task was cancelled, so that it takes back a batch that has not begun."""
+        self.is_cancelled = True
+        self._leader.mailbox.post(NUDGE)
 
     def begin(self) -> bool:
         """Take over the claim, and take the items. Return False if there is nothing to run or to release."""
@@ -65,11 +72,13 @@ class ItemBatch[L: LeaseBase]:
         return is_usable
 
     def why_not_begun(self) -> HoldfastError:
-        """Return the leader's error for a lease that has ended before the function was called."""
+        """Return the leader's error for a batch whose lease or runner has ended before the function was called."""
         try:
             self.session.refuse_closed()
         except Misuse as error:
             return error
+        if self.is_cancelled:
+            return Unavailable(f"{self._address} was acquired, but the batch was cancelled before it could begin")
         return Unavailable(f"{self._address} was acquired, but its lease ended before the batch could begin")
 
     def _take_items(self, runner: ThreadOrTask) -> None:

@@ -67,7 +67,8 @@ class BatchedCall[L: LeaseBase]:
             if is_alone or not may_wait_inside or await self._gets_turn():
                 await self._lead(is_alone=is_alone)
             while item.outcome is UNANSWERED:
-                if (batch := self._batch) is not None and claim_state.ended and batch.take_back():
+                batch = self._batch
+                if batch is not None and (claim_state.ended or batch.is_cancelled) and batch.take_back():
                     raise batch.why_not_begun()
                 await session.runtime.wait_throttled(item.mailbox, NEVER_S)
         except BaseException as error:
