@@ -3,6 +3,8 @@
 import pytest
 
 from holdfast.continuity import Continuity
+from holdfast.core.locks import contended
+from holdfast.model import NEVER_S
 from simulator.backends.documents import slowness_of
 from simulator.protocols import plan_of
 from simulator.simulation import run
@@ -18,6 +20,16 @@ def test_a_slow_store_is_not_taken_for_an_outage(seed, constants, monkeypatch: p
     assert run(plan).violations == []
 
     monkeypatch.setattr(Continuity, "note_progress", lambda self, at: None)
+    assert "an overload is not taken for an outage" in "".join(run(plan).violations)
+
+
+def test_one_callers_short_timeout_does_not_turn_the_lost_races_of_the_next_into_an_outage(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    plan = saved_plan("rush@documents", 600091).but(seed=600107)
+    assert run(plan).violations == []
+
+    monkeypatch.setattr(contended, "FAIR_TRY_S", -NEVER_S)
     assert "an overload is not taken for an outage" in "".join(run(plan).violations)
 
 

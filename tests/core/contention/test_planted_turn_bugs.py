@@ -85,6 +85,7 @@ BUGS = {
     ),
     "a_claim_is_checked_if": (queueing, "wait_in_queue", "has_just_subscribed or not", "not"),
     "a_waiters_patience_counts": (local_waiting, "_unanswered_since", "if answers.has_lost_patience:", "if False:"),
+    "a_request_that_was_cut_short": (contended, "_enter_until", " or is_answering:", ":"),
     "a_waiter_that_sleeps_past": (local_waiting, "is_cut_off", "if not is_outage:", "if True:"),
     "a_failed_request_ends": (Answers, "note_failure", "if not was_cut_short:", "if True:"),
 }

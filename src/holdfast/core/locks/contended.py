@@ -13,6 +13,7 @@ from ..contention import local_waiting, sweeper
 from ..contention.cohort import Cohort
 from ..contention.local_queue import NUDGE, LocalCaller, LocalQueue, requests_at_once
 from ..contention.local_waiting import GRACE_S
+from ..outages import FAIR_TRY_S
 from ..session import Session
 from .queueing import has_lost_races_for_taken_lock, must_listen_first, wait_for_admission, wait_in_queue
 from .timeouts import must_give_up, timeout_of, wait_ends_at
@@ -223,7 +224,10 @@ def _enter_until(session: Session, local_queue: LocalQueue, caller: LocalCaller)
     has_grace = answers.failure is None or local_queue.is_congested(now)
     if answers.taken_at < caller.arrived_at and has_grace:  # the answer decides between a lease and a timeout
         until = max(until, now) + GRACE_S
-    if answers.failure is None:
+    # A request that its caller's timeout has cut short shows no outage while the backend answers. Without this, an
+    # enter that loses races would end after the patience, whereas that of a lone caller goes on.
+    is_answering = not answers.has_lost_patience and now < session.continuity.progress_at + FAIR_TRY_S
+    if answers.failure is None or is_answering:
         return until
     # In an outage, the patience must not begin anew with each turn.
     patience_ends_at = local_waiting.patience_ends_at(session, local_queue, caller)
