@@ -7,5 +7,4 @@ The `checks` have no excuses. Instead, these unsafe cases are never drawn:
 
 - A clock is wrong. A successor whose clock is ahead ends leases early.
 - A replica without data is promoted. A new client cannot notice such a loss.
-- A new replica joins while another is disconnected, and that one is promoted while the primary runs.
 """

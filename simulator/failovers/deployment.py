@@ -65,6 +65,8 @@ class Deployment:
         for node in self._troubled(failover, "lags"):
             self._note("lags", who=node.name)
             self._cut(node, [self.primary.name])
+            if self._scene.detaches_laggards:
+                node.detach()
         if failover.adds_replica:
             node = self._new_node()
             self._note("is added", who=node.name)

@@ -55,6 +55,8 @@ class Scene(NamedTuple):
     is_holder_late: bool
     """Whether that client first connects when the replicas lag already."""
     failovers: tuple[Failover, ...]
+    detaches_laggards: bool
+    """Whether the primary notices at once that a lagging replica is gone. Otherwise it counts as connected."""
 
 
 def draw(seed: int) -> Scene:
@@ -69,6 +71,7 @@ def draw(seed: int) -> Scene:
         is_holder_strict=is_plain or random.random() < 0.75,
         is_holder_late=random.random() < 0.3,
         failovers=tuple(_draw_failover(random, is_plain=is_plain) for _ in range(count)),
+        detaches_laggards=random.random() < 0.3,
     )
 
 

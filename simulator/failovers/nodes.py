@@ -108,6 +108,7 @@ class Node(Server):
             "replication": {
                 "role": "master" if self.primary is None else "slave",
                 "connected_slaves": len(self.replicas),
+                **{f"slave{number}": f"ip={HOST},port={node.port}" for number, node in enumerate(self.replicas)},
                 **self.position._asdict(),
             },
             "stats": {**self._syncs},
@@ -198,11 +199,15 @@ class Node(Server):
             self.primary._data.copy_to(self._data)
         self.is_in_step = False
 
-    def _disconnect(self) -> None:
-        """End the connections to the primary, the replicas and the clients."""
+    def detach(self) -> None:
+        """End the connection to the primary, which notices that."""
         self.fall_behind()
         if self.primary is not None:
             self.primary.replicas.pop(self, None)
+
+    def _disconnect(self) -> None:
+        """End the connections to the primary, the replicas and the clients."""
+        self.detach()
         for replica in self.replicas:
             replica.fall_behind()
         self.replicas.clear()

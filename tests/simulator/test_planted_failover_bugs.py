@@ -59,7 +59,7 @@ BUGS = {
     "a client without the option does not announce itself": Bug(
         replacing(RollKeeper, "see", "has_strict_clients and not", "False and not"), 129
     ),
-    "a new replica makes up for the promoted one": Bug(replacing(Headcount, "expected", " + newcomers", ""), 443),
+    "a new replica makes up for the promoted one": Bug(replacing(Headcount, "expected", " + newcomers", ""), 69478),
 }
 
 

@@ -203,6 +203,14 @@ def is_numeric(host: str) -> bool:
     return True
 
 
+def canonical(host: str) -> str:
+    """Return the usual spelling of an IP address, without its scope, or a name as it is."""
+    if not is_numeric(host):
+        return host
+    family = family_of(host)
+    return socket.inet_ntop(family, socket.inet_pton(family, host.partition("%")[0]))
+
+
 def family_of(address: str) -> socket.AddressFamily:
     return socket.AF_INET6 if ":" in address else socket.AF_INET
 

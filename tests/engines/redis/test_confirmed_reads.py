@@ -19,7 +19,7 @@ from holdfast.contract import Request
 from holdfast.engines.redis.engine import RedisEngine
 from holdfast.lab.servers import eventually
 from holdfast.lab.servers.redis import RedisServer
-from holdfast.lab.servers.redis_deployments import RedisCluster, SentinelDeployment, ask, info
+from holdfast.lab.servers.redis_deployments import SERVICE, RedisCluster, SentinelDeployment, ask, info
 from holdfast.model import Claim, Fence, State, Turnstile
 
 pytestmark = pytest.mark.live
@@ -175,10 +175,10 @@ def test_a_full_primary_of_a_cluster_answers_alone_but_not_once_its_replica_is_c
 # -- A new replica must not make up for one that has taken over
 
 
-def add_replica(primary: RedisServer, folder: Path, stack: contextlib.ExitStack) -> None:
+def add_replica(primary: RedisServer, folder: Path, stack: contextlib.ExitStack, *options: str) -> None:
     """Start a replica, and wait until it acknowledges writes."""
     folder.mkdir()
-    replica = stack.enter_context(RedisServer(folder, "--replicaof", "127.0.0.1", str(primary.port)))
+    replica = stack.enter_context(RedisServer(folder, "--replicaof", "127.0.0.1", str(primary.port), *options))
 
     def is_acknowledging() -> bool:
         return any(int(port) == replica.port and int(offset) for _, port, offset in ask(primary.port, "ROLE")[2])
@@ -195,6 +195,46 @@ def test_a_replica_that_the_client_has_not_noticed_does_not_stand_in_for_the_pro
     add_replica(primary, tmp_path / "new", stack)
     ask(promoted.port, "REPLICAOF", "NO", "ONE")
     assert client.answered() == []
+
+
+@pytest.mark.parametrize("arrival", ["before", "after", "after a reset of the counts"])
+def test_a_replica_that_no_sentinel_has_noticed_does_not_stand_in_for_a_disconnected_one(
+    service: SentinelDeployment, stack: contextlib.ExitStack, tmp_path: Path, arrival: str
+) -> None:
+    primary, listed = service.servers
+    early = connect_to(service, stack, []) if arrival == "before" else None
+    ask(primary.port, "ACL", "SETUSER", "default", "-info")  # so the sentinels learn of no further replica
+    listed.pause()
+    stack.callback(listed.resume)
+    assert ask(primary.port, "CLIENT", "KILL", "TYPE", "replica") == 1
+    if arrival == "after a reset of the counts":  # as on a new primary, to which the listed replica never attached
+        ask(primary.port, "CONFIG", "RESETSTAT")
+    add_replica(primary, tmp_path / "new", stack)
+    client = early or connect_to(service, stack, [])
+    for _ in range(2):  # the sentinels vouch, and list one replica
+        assert client.read() == [b"old", b"old"]
+    kill_sentinels(service)
+    assert client.answered() == []
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("option", ["--replica-announced no", "--replica-announce-ip localhost"])
+def test_a_replica_that_the_sentinels_hide_or_list_by_another_name_counts_once(
+    service: SentinelDeployment, stack: contextlib.ExitStack, tmp_path: Path, option: str
+) -> None:
+    for sentinel in service.sentinels:
+        ask(sentinel.port, "SENTINEL", "CONFIG", "SET", "resolve-hostnames", "yes")
+    add_replica(service.primary, tmp_path / "new", stack, *option.split())
+
+    def knows_new_replica(sentinel: RedisServer) -> bool:
+        state = ask(sentinel.port, "SENTINEL", "MASTER", SERVICE)
+        listed = len(ask(sentinel.port, "SENTINEL", "SLAVES", SERVICE))
+        return state[state.index(b"num-slaves") + 1] == b"2" and listed == (1 if option.endswith(" no") else 2)
+
+    eventually(lambda: all(map(knows_new_replica, service.sentinels)), 60)
+    client = connect_to(service, stack, [])
+    kill_sentinels(service)
+    assert client.read() == [b"old", b"old"]
 
 
 def test_after_a_replica_has_reconnected_the_sentinels_are_needed_only_until_they_have_vouched(

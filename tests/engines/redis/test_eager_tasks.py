@@ -47,7 +47,7 @@ def start_eagerly(patch: pytest.MonkeyPatch, eager_name: str) -> None:
 def test_a_request_that_waits_for_replicas_gets_its_own_reply(redis_url: str, monkeypatch: pytest.MonkeyPatch) -> None:
     start_eagerly(monkeypatch, "holdfast-redis-batch")
     engine = RedisEngine(redis_url, "eager-tasks")
-    arbiter: Any = types.SimpleNamespace(replicas=0)
+    arbiter: Any = types.SimpleNamespace(replicas=0, replicas_with=len)
     turnstile = Turnstile("lock", "x", 1)
 
     async def enter_and_leave() -> None:

@@ -2,7 +2,7 @@
 
 import math
 
-from holdfast.engines.redis.headcount import Census, Headcount
+from holdfast.engines.redis.headcount import Census, Headcount, comparable_addresses
 
 
 def settled_at(census: Census, listed: int) -> Headcount:
@@ -44,3 +44,9 @@ def test_after_a_reset_of_the_count_the_arbiter_is_asked_once() -> None:
     assert headcount.expected(listed=2, attachments=0) == math.inf
     headcount.settle(headcount.latest, listed=2)
     assert headcount.expected(listed=2, attachments=0) == 2
+
+
+def test_only_numeric_addresses_are_compared_and_in_one_spelling() -> None:
+    connected = b"10.0.0.2:6379 redis-1.shop:6379 2001:DB8:0:0:0:0:0:1:6380 fe80::1%eth0:6381"
+    assert comparable_addresses(connected) == {"10.0.0.2:6379", "2001:db8::1:6380", "fe80::1:6381"}
+    assert comparable_addresses(b"") == frozenset()

@@ -32,6 +32,7 @@ class Servers:
         self.roles = roles
         self.pings: dict[str, Any] = {}
         self.states: dict[str, dict[str, str]] = {}
+        self.replica_hosts: dict[str, list[str]] = {}
         self.asked: list[str] = []
         self.opened: list[Connection] = []
         addresses = deployment_at(f"redis+sentinel://{','.join(named_by)}/main", asynchronous=False)
@@ -53,9 +54,11 @@ class Servers:
         state = {"ip": host, "port": port, "flags": "master", "config-epoch": "1", "num-slaves": "1"}
         state |= self.states.get(where, {})
         if "refuses" in state:
-            return [ErrorReply("NOPERM"), ErrorReply("NOPERM"), [host.encode(), port.encode()]]
+            return [*[ErrorReply("NOPERM")] * 3, [host.encode(), port.encode()]]
+        replicas = [[b"ip", replica.encode(), b"port", b"1"] for replica in self.replica_hosts.get(where, ())]
         return [
             where.encode(),
+            *([replicas] if any(b"SLAVES" in body for body in query.bodies) else []),
             [word.encode() for pair in state.items() for word in pair],
             [host.encode(), port.encode()],
         ]
@@ -152,3 +155,39 @@ def test_a_silent_sentinel_is_asked_again_only_if_the_others_are_too_few(monkeyp
     assert servers.asked == ["s2:1", "s3:1"]
     servers.named_by |= {"s1:1": "a:1", "s2:1": ""}
     assert servers.vouch("a:1") is type(None)
+
+
+@pytest.mark.parametrize(
+    ("listings", "count"),
+    [
+        pytest.param([["::2"]] * 3, 1, id="it is listed"),
+        pytest.param([["0:0::2"]] * 3, 1, id="it is listed in another spelling"),
+        pytest.param([[]] * 3, 1, id="it is hidden"),
+        pytest.param([["::3"]] * 3, 2, id="another is listed"),
+        pytest.param([["::2"], ["::3"], ["::2"]], 2, id="one sentinel lists another"),
+        pytest.param([["::3"], ["its-name"], ["::3"]], 2, id="another is listed under two names"),
+    ],
+)
+def test_a_connected_replica_adds_to_the_listed_ones_unless_it_is_among_them(
+    listings: list[list[str]], count: int
+) -> None:
+    servers = Servers(dict.fromkeys(("s0:1", "s1:1", "s2:1"), "a:1"), {"a:1": b"master"})
+    servers.replica_hosts = dict(zip(servers.named_by, listings, strict=True))
+    connected = frozenset({"::2:1"})
+    servers.find()
+    assert servers.search.replicas_with(connected) == count
+    assert servers.vouch("a:1") is type(None)
+    assert servers.search.replicas_with(connected) == count
+
+
+def test_a_replica_is_forgotten_only_when_all_sentinels_were_asked_for_their_lists() -> None:
+    servers = Servers(dict.fromkeys(("s0:1", "s1:1", "s2:1"), "a:1"), {"a:1": b"master"})
+    servers.replica_hosts = {where: ["10.0.0.2"] for where in servers.named_by}
+    servers.find()
+    servers.replica_hosts = {where: ["10.0.0.3"] for where in servers.named_by}
+    connected = frozenset({"10.0.0.3:1"})
+    run(servers.search.vouch("a:1", by_any=True), servers.ask)
+    run(servers.search.vouch("a:1", lacks_replica=True), servers.ask)
+    assert servers.search.replicas_with(connected) == 2
+    servers.vouch("a:1")
+    assert servers.search.replicas_with(connected) == 1

@@ -59,7 +59,13 @@ class NodeVerifier(ReplyVerifier):
     def replicas(self) -> int:
         return self._map.replicas.get(self._node, 0)
 
-    def vouch(self, where: str, *, is_heir: bool = False) -> Generator[Query, list[Any], OutcomeUnknown | None]:
+    def replicas_with(self, connected: frozenset[str]) -> int:
+        # A node announces one address to the cluster and another to its primary, so a replica could count twice.
+        return self.replicas
+
+    def vouch(
+        self, where: str, *, is_heir: bool = False, lacks_replica: bool = False
+    ) -> Generator[Query, list[Any], OutcomeUnknown | None]:
         """Ask another primary whether this node still leads its shard.
 
         One answer is enough, because a primary that reaches only a minority of the primaries stops by itself.

@@ -6,10 +6,15 @@ primary counts how often a replica has *attached*, and that count stays when the
 
 So each attachment stands for one more replica, until the arbiter is asked again. Where INFO is refused, the count is
 always 0.
+
+The arbiter's answer may be outdated too: a Sentinel learns of a new replica up to ten seconds late. If it lists only a
+replica that is disconnected, its count equals the primary's, and only the addresses show that there are two.
 """
 
 import math
 from typing import NamedTuple
+
+from ..._transport.names import canonical, is_numeric
 
 
 class Census(NamedTuple):
@@ -18,6 +23,17 @@ class Census(NamedTuple):
     run: bytes = b""
     replicas: int = 0
     attachments: int = 0
+    addresses: frozenset[str] = frozenset()
+    """Those of the replicas' addresses that can be compared with an arbiter's."""
+
+
+def comparable_addresses(connected: bytes) -> frozenset[str]:
+    """Return the addresses in ``connected``, spelled as a Sentinel lists them.
+
+    Host names are left out. A Sentinel may list one as its IP address, and that replica would then count twice.
+    """
+    addresses = (where.rpartition(":") for where in connected.decode().split())
+    return frozenset(f"{canonical(host)}:{port}" for host, _, port in addresses if is_numeric(host))
 
 
 class Headcount:
@@ -35,14 +51,14 @@ class Headcount:
         self._most_connected = max(self._most_connected, census.replicas)
 
     def settle(self, census: Census, listed: int) -> None:
-        """Learn that the arbiter, which was asked after ``census``, has vouched and knows ``listed`` replicas."""
+        """Learn that the arbiter, which was asked after ``census``, has vouched. ``listed`` is as in `expected`."""
         self._settled = census._replace(replicas=max(census.replicas, listed))
         self._most_connected = self.latest.replicas
 
     def expected(self, listed: int, attachments: int) -> float:
         """Return how many replicas there may be, or infinity if only the arbiter can tell.
 
-        The arbiter has ``listed`` so many, and ``attachments`` is the primary's count at the time of the request.
+        ``listed`` is `Arbiter.replicas_with`, and ``attachments`` is the primary's count at the time of the request.
         """
         # A client that is new to this process has to account for all its attachments.
         settled = self._settled if self._settled.run == self.latest.run else Census()

@@ -22,7 +22,7 @@ from ...continuity import LONGEST_RECOVERY_DELAY_S
 from ...contract import Switching
 from ...errors import OutcomeUnknown, Unavailable
 from . import cell_scripts, lock_scripts, marker_scripts, scripts, succession
-from .headcount import Census, Headcount
+from .headcount import Census, Headcount, comparable_addresses
 from .marker import Markers, Place
 from .marker_sighting import Sighting
 from .queries import Query
@@ -81,10 +81,17 @@ class Arbiter(Protocol):
         """How many replicas could take over, as far as it has said."""
         ...
 
-    def vouch(self, where: str, *, is_heir: bool = False) -> Generator[Query, list[Any], OutcomeUnknown | None]:
+    def replicas_with(self, connected: frozenset[str]) -> int:
+        """Return how many replicas there are at least, if the primary has some at the addresses ``connected``."""
+        ...
+
+    def vouch(
+        self, where: str, *, is_heir: bool = False, lacks_replica: bool = False
+    ) -> Generator[Query, list[Any], OutcomeUnknown | None]:
         """Return None if the server at ``where`` still leads, and otherwise the error for its replies.
 
         A server ``is_heir`` if it has just taken over, and no grant of its former primary can count any more.
+        While it ``lacks_replica``, every request is vouched for, so `replicas_with` need not be brought up to date.
         """
         ...
 
@@ -163,15 +170,16 @@ class ReplyVerifier:
             attachments = added[-2] if echo is not None and echo.asks_info and is_echoed else census.attachments
             if attachments != census.attachments:
                 self._check_again_at(-math.inf)  # only a check finds out how many replicas are connected now
-            expected = self._headcount.expected(arbiter.replicas, attachments)
+            expected = self._headcount.expected(arbiter.replicas_with(census.addresses), attachments)
             is_behind = acknowledged < expected
             if is_behind or (expected and not is_echoed):
                 is_heir = self._heir[0] == where and monotonic() < self._heir[1]
-                error = yield from arbiter.vouch(where, is_heir=is_heir)
+                lacks_replica = census.replicas < arbiter.replicas
+                error = yield from arbiter.vouch(where, is_heir=is_heir, lacks_replica=lacks_replica)
                 if error is None and is_behind:  # a grant is a write, so WAIT covers it even without the echo
                     error = yield from self._count_vouched(where, bodies)
                 if error is None:
-                    self._headcount.settle(census, arbiter.replicas)
+                    self._headcount.settle(census, arbiter.replicas_with(census.addresses))
         if error is None and roll_keeper.must_announce and any(is_answer) and any(map(_may_grant, bodies)):
             error = yield from roll_keeper.announce(where)
         if error is None:
@@ -267,7 +275,8 @@ class ReplyVerifier:
             connected = -1 if found is None else found.replicas
             self._awaited = self.arbiter.replicas if connected < 0 else connected
             if found is not None:
-                self._headcount.see(Census(found.run, self._awaited, found.attachments))
+                addresses = comparable_addresses(found.addresses)
+                self._headcount.see(Census(found.run, self._awaited, found.attachments, addresses))
                 self._may_scripts_ask_info = bool(found.run) and not found.is_info_plain
                 yield from self._judge_promotion(self.arbiter, place, found)
                 if self._roll_keeper.is_due(found):

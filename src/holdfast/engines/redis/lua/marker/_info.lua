@@ -21,6 +21,15 @@ local function count_attachments(stats)
   return (stats:match('sync_full:(%d+)') or 0) + (stats:match('sync_partial_ok:(%d+)') or 0)
 end
 
+-- Return the addresses of the connected replicas, with spaces between them.
+local function list_replicas(replication)
+  local addresses = {}
+  for host, port in replication:gmatch('slave%d+:ip=([^,]+),port=(%d+)') do
+    addresses[#addresses + 1] = host .. ':' .. port
+  end
+  return table.concat(addresses, ' ')
+end
+
 -- Return whether the server has started with keys from its disk. `has_loaded_keys` in handshake.py explains the signs.
 local function has_loaded_keys()
   local persistence = info_section('persistence')
@@ -42,7 +51,9 @@ local function read_info(asks_info)
   local server = asks_info and info_section('server') or ''
   local run = server:match('run_id:(%x+)')
   if not run then
-    return {run = '', former = '', uptime = 0, replicas = UNKNOWN, evicted = 0, flushes = 0, attachments = 0}
+    return {
+      run = '', former = '', uptime = 0, replicas = UNKNOWN, evicted = 0, flushes = 0, attachments = 0, addresses = '',
+    }
   end
   local replication = info_section('replication')
   local stats = info_section('stats')
@@ -57,5 +68,6 @@ local function read_info(asks_info)
     flushes = count_flushes(info_section('commandstats')),
     evicted = tonumber(stats:match('evicted_keys:(%d+)')) or 0,
     attachments = count_attachments(stats),
+    addresses = list_replicas(replication),
   }
 end
