@@ -203,7 +203,7 @@ def is_numeric(host: str) -> bool:
     return True
 
 
-def canonical(host: str) -> str:
+def canonical_host(host: str) -> str:
     """Return the usual spelling of an IP address, without its scope, or a name as it is."""
     if not is_numeric(host):
         return host

@@ -237,6 +237,23 @@ def test_a_replica_that_the_sentinels_hide_or_list_by_another_name_counts_once(
     assert client.read() == [b"old", b"old"]
 
 
+@pytest.mark.slow
+def test_once_the_sentinels_have_forgotten_a_replaced_replica_they_are_no_longer_needed(
+    service: SentinelDeployment, stack: contextlib.ExitStack, tmp_path: Path
+) -> None:
+    primary, replaced = service.servers
+    client = connect_to(service, stack, [])
+    replaced.kill()
+    add_replica(primary, tmp_path / "new", stack)
+    for sentinel in service.sentinels:
+        ask(sentinel.port, "SENTINEL", "RESET", SERVICE)
+    eventually(lambda: all(ask(sentinel.port, "SENTINEL", "SLAVES", SERVICE) for sentinel in service.sentinels), 60)
+    for _ in range(2):
+        assert client.read() == [b"old", b"old"]
+    kill_sentinels(service)
+    assert client.read() == [b"old", b"old"]
+
+
 def test_after_a_replica_has_reconnected_the_sentinels_are_needed_only_until_they_have_vouched(
     service: SentinelDeployment, stack: contextlib.ExitStack
 ) -> None:

@@ -5,45 +5,45 @@ import math
 from holdfast.engines.redis.headcount import Census, Headcount, comparable_addresses
 
 
-def settled_at(census: Census, listed: int) -> Headcount:
+def settled_at(census: Census, known: int) -> Headcount:
     headcount = Headcount()
     headcount.see(census)
-    headcount.settle(census, listed)
+    headcount.settle(census, known)
     return headcount
 
 
 def test_a_new_client_need_not_ask_unless_a_replica_has_ever_left() -> None:
     headcount = Headcount()
     headcount.see(Census(b"a", replicas=2, attachments=2))
-    assert headcount.expected(listed=2, attachments=2) == 2
+    assert headcount.expected(known=2, attachments=2) == 2
     headcount.see(Census(b"a", replicas=2, attachments=3))
-    assert headcount.expected(listed=2, attachments=3) == 3
+    assert headcount.expected(known=2, attachments=3) == 3
 
 
 def test_only_attachments_since_the_arbiter_was_asked_are_added() -> None:
-    headcount = settled_at(Census(b"a", replicas=2, attachments=9), listed=2)
-    assert headcount.expected(listed=2, attachments=9) == 2
-    assert headcount.expected(listed=2, attachments=10) == 3
+    headcount = settled_at(Census(b"a", replicas=2, attachments=9), known=2)
+    assert headcount.expected(known=2, attachments=9) == 2
+    assert headcount.expected(known=2, attachments=10) == 3
 
 
 def test_a_new_replica_does_not_stand_in_for_a_listed_one_that_is_away() -> None:
-    headcount = settled_at(Census(b"a", replicas=1, attachments=2), listed=2)
-    assert headcount.expected(listed=2, attachments=3) == 3
+    headcount = settled_at(Census(b"a", replicas=1, attachments=2), known=2)
+    assert headcount.expected(known=2, attachments=3) == 3
 
 
 def test_all_attachments_of_another_process_count() -> None:
-    headcount = settled_at(Census(b"a", replicas=2, attachments=3), listed=2)
+    headcount = settled_at(Census(b"a", replicas=2, attachments=3), known=2)
     headcount.see(Census(b"b", replicas=2, attachments=3))
-    assert headcount.expected(listed=2, attachments=3) == 3
+    assert headcount.expected(known=2, attachments=3) == 3
 
 
 def test_after_a_reset_of_the_count_the_arbiter_is_asked_once() -> None:
-    headcount = settled_at(Census(b"a", replicas=2, attachments=2), listed=2)
-    assert headcount.expected(listed=2, attachments=0) == math.inf
+    headcount = settled_at(Census(b"a", replicas=2, attachments=2), known=2)
+    assert headcount.expected(known=2, attachments=0) == math.inf
     headcount.see(Census(b"a", replicas=2, attachments=0))
-    assert headcount.expected(listed=2, attachments=0) == math.inf
-    headcount.settle(headcount.latest, listed=2)
-    assert headcount.expected(listed=2, attachments=0) == 2
+    assert headcount.expected(known=2, attachments=0) == math.inf
+    headcount.settle(headcount.latest, known=2)
+    assert headcount.expected(known=2, attachments=0) == 2
 
 
 def test_only_numeric_addresses_are_compared_and_in_one_spelling() -> None:

@@ -14,7 +14,7 @@ replica that is disconnected, its count equals the primary's, and only the addre
 import math
 from typing import NamedTuple
 
-from ..._transport.names import canonical, is_numeric
+from ..._transport.names import canonical_host, is_numeric
 
 
 class Census(NamedTuple):
@@ -33,7 +33,7 @@ def comparable_addresses(connected: bytes) -> frozenset[str]:
     Host names are left out. A Sentinel may list one as its IP address, and that replica would then count twice.
     """
     addresses = (where.rpartition(":") for where in connected.decode().split())
-    return frozenset(f"{canonical(host)}:{port}" for host, _, port in addresses if is_numeric(host))
+    return frozenset(f"{canonical_host(host)}:{port}" for host, _, port in addresses if is_numeric(host))
 
 
 class Headcount:
@@ -50,15 +50,15 @@ class Headcount:
         self.latest = census
         self._most_connected = max(self._most_connected, census.replicas)
 
-    def settle(self, census: Census, listed: int) -> None:
-        """Learn that the arbiter, which was asked after ``census``, has vouched. ``listed`` is as in `expected`."""
-        self._settled = census._replace(replicas=max(census.replicas, listed))
+    def settle(self, census: Census, known: int) -> None:
+        """Learn that the arbiter, which was asked after ``census``, has vouched. ``known`` is as in `expected`."""
+        self._settled = census._replace(replicas=max(census.replicas, known))
         self._most_connected = self.latest.replicas
 
-    def expected(self, listed: int, attachments: int) -> float:
+    def expected(self, known: int, attachments: int) -> float:
         """Return how many replicas there may be, or infinity if only the arbiter can tell.
 
-        ``listed`` is `Arbiter.replicas_with`, and ``attachments`` is the primary's count at the time of the request.
+        ``known`` is `Arbiter.replicas_with`, and ``attachments`` is the primary's count at the time of the request.
         """
         # A client that is new to this process has to account for all its attachments.
         settled = self._settled if self._settled.run == self.latest.run else Census()
@@ -66,4 +66,4 @@ class Headcount:
         if was_count_reset:
             return math.inf
         newcomers = attachments - settled.attachments
-        return max(listed, self._most_connected, settled.replicas + newcomers)
+        return max(known, self._most_connected, settled.replicas + newcomers)

@@ -178,7 +178,7 @@ class ReplyVerifier:
                 error = yield from arbiter.vouch(where, is_heir=is_heir, lacks_replica=lacks_replica)
                 if error is None and is_behind:  # a grant is a write, so WAIT covers it even without the echo
                     error = yield from self._count_vouched(where, bodies)
-                if error is None:
+                if error is None and not lacks_replica:  # a settled count needs the arbiter's current addresses
                     self._headcount.settle(census, arbiter.replicas_with(census.addresses))
         if error is None and roll_keeper.must_announce and any(is_answer) and any(map(_may_grant, bodies)):
             error = yield from roll_keeper.announce(where)
