@@ -34,13 +34,22 @@ def expire(server: ZooKeeperServer, client: Any) -> None:
 
 def expire_session(server: ZooKeeperServer, session: Any) -> None:
     """End this session at the server: a client may have several."""
-    # The real client takes the session back when it reconnects, so the double may have to connect several times.
-    retry = {"max_tries": -1, "delay": 0.01, "max_delay": 0.05}
-    double = KazooClient(server.address, client_id=session.client.client_id, connection_retry=retry)
-    # `start` would give up if that happened between the connection and its own look at it.
-    assert double.start_async().wait(60)
-    double.stop()
-    double.close()
+    client_id = session.client.client_id
+    assert client_id is not None, "the client is not connected"
+
+    def finds_it_ended() -> bool:
+        """Close the session from a second client, which gets a new session instead if that one has ended."""
+        retry = {"max_tries": -1, "delay": 0.01, "max_delay": 0.05}
+        double = KazooClient(server.address, client_id=client_id, connection_retry=retry)
+        # `start` would give up if the real client took the session back between the connection and its look at it.
+        assert double.start_async().wait(60)
+        joined = double.client_id
+        double.stop()
+        double.close()
+        return joined not in (None, client_id)
+
+    # If the real client reconnects first, the double has no connection to close the session on, and says nothing.
+    eventually(finds_it_ended, what="the session does not end")
 
 
 class Waiter:
